@@ -1,7 +1,7 @@
 //! What all components of a replica build on: its configuration, its phase and clock, the
 //! consensus, the state machine, and what it knows of the other members.
 //!
-//! A component ([`Requests`](crate::requests), [`Members`](crate::members),
+//! A component ([`Requests`](crate::requests), [`Members`](crate::membership),
 //! [`Snapshots`](crate::snapshots), [`Health`](crate::health)) gets the base as a parameter. So it
 //! can see who leads, propose entries, and send messages. Components never see each other: the
 //! [`Replica`](crate::replica::Replica) passes on what one of them returns.
@@ -18,13 +18,13 @@ use tracing::Level;
 use self::clock::Clock;
 pub(crate) use self::liveness::Liveness;
 use crate::call::ConnectionId;
-use crate::consensus::{Consensus, Random, Timing};
 use crate::entry::Times;
 use crate::events::{Action, Config};
-use crate::machine::{Hosting, Machine, State};
+use crate::protocol::{Answer, HealthProblem, PeerMessage};
+use crate::raft::{Consensus, Random, Timing};
 use crate::readiness::MissingVoters;
+use crate::state_machine::{Hosting, Machine, State};
 use crate::view::{Cause, ClusterId, ForkPoint, Member, ReplicaId, View};
-use crate::wire::{Answer, HealthProblem, PeerMessage};
 
 /// The life cycle of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use crate::call::{ConnectionId, Origin};
 use crate::durable::{Persist, Snapshot};
 use crate::fingerprint::Fingerprint;
+use crate::protocol::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
 use crate::snapshot::SnapshotMetadata;
 use crate::view::{ClusterId, Member, Process, ReplicaId, View};
-use crate::wire::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ pub enum Action {
     /// with [`Event::PeerDead`].
     Watch(ReplicaId, Process),
     /// Send this to a peer. It may be lost, but messages to one peer stay in order. A message with
-    /// a snapshot ([`Envelope::take_snapshot`](crate::consensus::Envelope::take_snapshot)) needs a
+    /// a snapshot ([`Envelope::take_snapshot`](crate::raft::Envelope::take_snapshot)) needs a
     /// connection of its own, and [`Event::SnapshotSent`] reports the result.
     Send(ReplicaId, PeerMessage),
     /// Send all earlier messages to that peer, and close the streams from it. It connects again, and
@@ -161,7 +161,7 @@ pub enum Action {
     Stop(Result<String, String>),
 }
 
-/// A request to the worker. [`ToWorker`](crate::wire::ToWorker) describes the requests of the same
+/// A request to the worker. [`ToWorker`](crate::protocol::ToWorker) describes the requests of the same
 /// name. The server itself handles `Skip`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "see ToWorker")]

@@ -25,10 +25,10 @@ use self::worker_lag::WorkerLag;
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::CallId;
 use crate::limits::UNFINISHED_BYTES_MAX;
-use crate::machine::AnswerHash;
+use crate::protocol::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::readiness::{NotReady, Problem};
+use crate::state_machine::AnswerHash;
 use crate::view::{ReplicaId, Role, View};
-use crate::wire::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::witness;
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.

@@ -24,11 +24,11 @@ pub mod delayqueue;
 pub mod doublebarrier;
 pub mod election;
 pub mod event;
+pub mod group_membership;
 pub mod lock;
 pub mod lockingqueue;
 pub mod log;
 pub mod map;
-pub mod membership;
 mod mutex;
 mod order;
 mod page;
@@ -62,7 +62,7 @@ pub fn built_in(class: &str) -> Option<Box<dyn Object>> {
         lockingqueue::CLASS => Box::new(lockingqueue::LockingQueue::default()),
         log::CLASS => Box::new(log::LogObject::default()),
         map::CLASS => Box::new(map::Map::default()),
-        membership::CLASS => Box::new(membership::MembershipObject::default()),
+        group_membership::CLASS => Box::new(group_membership::MembershipObject::default()),
         priorityqueue::CLASS => Box::new(priorityqueue::PriorityQueue::default()),
         queue::CLASS => Box::new(queue::Queue::<queue::Fifo>::default()),
         readwritelock::CLASS => Box::new(readwritelock::ReadWriteLock::default()),

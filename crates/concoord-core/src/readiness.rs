@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::wire::HealthProblem;
+use crate::protocol::HealthProblem;
 
 /// Why a replica answers no calls now. [`Health`](crate::health::Health) finds out. Other components
 /// get it as `not_ready`; `None` means that calls are answered.

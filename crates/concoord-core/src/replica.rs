@@ -21,7 +21,7 @@
 //! ```
 //!
 //! Each component owns its state, and documents its protocol: `requests` how a call passes through
-//! the replicas, `members` the changes of the members, `snapshots` the snapshots, `health` what
+//! the replicas, `membership` the changes of the members, `snapshots` the snapshots, `health` what
 //! happens to a replica that can't keep up. Components don't see each other. This module passes the
 //! events to them. If one returns a result that concerns another, this module passes it on.
 
@@ -29,24 +29,22 @@ use std::time::Duration;
 
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::ConnectionId;
-use crate::consensus::{
-    Committed, Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition,
-};
 use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
 pub use crate::events::{Action, Config, Contact, Event, WorkerAction};
 use crate::health::{Health, Remedy};
-use crate::machine::Effect;
-pub use crate::machine::Hosting;
-use crate::members::{Members, Solo};
-use crate::readiness::{NotReady, text};
-use crate::requests::{Requests, Room};
-use crate::snapshots::Snapshots;
-use crate::view::{Cause, Change, Member, ReplicaId, View};
-use crate::wire::{
+use crate::membership::{Members, Solo};
+use crate::protocol::{
     AdminRequest, Answer, ClientHello, HostedCall, PeerHello, PeerMessage, Purpose, Request,
     Status, StepProgress, Welcome,
 };
+use crate::raft::{Committed, Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
+use crate::readiness::{NotReady, text};
+use crate::requests::{Requests, Room};
+use crate::snapshots::Snapshots;
+use crate::state_machine::Effect;
+pub use crate::state_machine::Hosting;
+use crate::view::{Cause, Change, Member, ReplicaId, View};
 use crate::witness;
 
 /// Ticks between two checks of clients, checkpoints, witnesses and crashes.

@@ -62,12 +62,12 @@ use crate::events::{Action, WorkerAction};
 use crate::limits::{
     ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES,
 };
-use crate::machine::{Effect, Ending, Machine, is_meta, unknown};
 use crate::object::is_callable;
+use crate::protocol::{Answer, ClientHello, PeerMessage, Request, Welcome};
 use crate::readiness::{NotReady, text};
 use crate::session::Sessions;
+use crate::state_machine::{Effect, Ending, Machine, is_meta, unknown};
 use crate::view::ReplicaId;
-use crate::wire::{Answer, ClientHello, PeerMessage, Request, Welcome};
 
 /// How long a durable leader collects calls while an entry is uncommitted. It is longer than disks
 /// and network of one site take, and short compared to a round trip between continents.

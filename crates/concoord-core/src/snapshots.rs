@@ -43,16 +43,16 @@ use tracing::Level;
 use self::witness_log::WitnessLog;
 use crate::base::Base;
 use crate::call::ConnectionId;
-use crate::consensus::{Audience, SnapshotPosition};
 use crate::durable::{Persist, Record, Snapshot};
 use crate::entry::Command;
 use crate::events::{Action, WorkerAction};
 use crate::limits::CHECKPOINT_LOG_BYTES;
-use crate::machine::{CapturedState, State};
+use crate::protocol::Answer;
+use crate::raft::{Audience, SnapshotPosition};
 use crate::snapshot::SnapshotMetadata;
+use crate::state_machine::{CapturedState, State};
 use crate::view::Change;
 use crate::wal::BLOCK;
-use crate::wire::Answer;
 
 /// Maximum concurrent backups. Further clients must try again.
 const BACKUPS_MAX: usize = 8;

@@ -44,9 +44,9 @@ use std::time::Duration;
 use tracing::Level;
 
 use crate::base::Base;
+use crate::protocol::PeerMessage;
 use crate::readiness::LeadingWitness;
 use crate::view::ReplicaId;
-use crate::wire::PeerMessage;
 
 /// How often a witness reports that it leads because it can't transfer leadership.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);

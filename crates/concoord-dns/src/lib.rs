@@ -17,8 +17,8 @@ mod server;
 mod sockets;
 mod zone;
 
+use concoord_core::protocol::Status;
 use concoord_core::view::{ReplicaId, View};
-use concoord_core::wire::Status;
 
 pub use answer::{Transport, respond};
 pub use server::{DnsSpec, start};

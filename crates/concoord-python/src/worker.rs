@@ -18,11 +18,11 @@ use concoord_core::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::RESULT_BYTES_MAX;
 use concoord_core::object::CREATE;
-use concoord_core::value::{Arguments, Exception, ExceptionDetails, Value};
-use concoord_core::wire::{
+use concoord_core::protocol::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, STEPS, StepProgress, ToWorker, WAKE,
     Written, read_message, take_frame, write_frame,
 };
+use concoord_core::value::{Arguments, Exception, ExceptionDetails, Value};
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

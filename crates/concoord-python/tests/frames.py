@@ -1,7 +1,7 @@
 """An independent implementation of the frames between a replica and its worker.
 
-`concoord_core::wire` defines them in Rust: a header of twelve bytes (length, CRC-32C, zeros), then
-a message in postcard's encoding. The second implementation makes sure that tests of the worker
+`concoord_core::protocol` defines them in Rust: a header of twelve bytes (length, CRC-32C, zeros),
+then a message in postcard's encoding. The second implementation makes sure that tests of the worker
 detect changes of the format.
 """
 

@@ -11,9 +11,9 @@ use std::rc::Rc;
 use concoord_core::call::ConnectionId;
 use concoord_core::durable::Snapshot;
 use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, CLIENTS_BEGUN_BYTES_MAX};
+use concoord_core::protocol::{Answer, ClientHello, Status, Welcome, read_message};
 use concoord_core::replica::Event;
 use concoord_core::snapshot::SnapshotMetadata;
-use concoord_core::wire::{Answer, ClientHello, Status, Welcome, read_message};
 
 use crate::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::dns_publishers::DnsPublishers;

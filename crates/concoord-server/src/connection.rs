@@ -17,7 +17,7 @@ use concoord_core::limits::{
     FRAME_BYTES_PER_SECOND_MIN, FRAME_TIMEOUT, PEER_UNREAD_BYTES_MAX, SMALL_FRAME_BYTES,
     UNREAD_BYTES_MAX, UNREAD_TIMEOUT,
 };
-use concoord_core::wire::{FrameError, HEADER_BYTES, announced, take_frame, write_frame};
+use concoord_core::protocol::{FrameError, HEADER_BYTES, announced, take_frame, write_frame};
 use serde::Serialize;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;

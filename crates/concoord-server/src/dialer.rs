@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord_core::limits::HELLO_BYTES_MAX;
-use concoord_core::wire::{Hello, PREAMBLE, Purpose, Welcome, read_message};
+use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use concoord_core::wire::Status;
+use concoord_core::protocol::Status;
 use concoord_dns::ClusterState;
 use tokio::sync::watch;
 

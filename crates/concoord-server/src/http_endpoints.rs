@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_core::protocol::Status;
 use concoord_core::view::RemovalReason;
-use concoord_core::wire::Status;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};

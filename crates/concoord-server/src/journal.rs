@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Outcome, Refusal};
+use concoord_core::protocol::{FromWorker, StepProgress, ToWorker};
 use concoord_core::replica::{Event, WorkerAction};
-use concoord_core::wire::{FromWorker, StepProgress, ToWorker};
 
 use self::requests::{Requests, calls_of};
 
@@ -102,7 +102,7 @@ enum Awaited {
 #[derive(Debug)]
 pub(crate) struct SavedState {
     pub(crate) bytes: Bytes,
-    /// See [`concoord_core::wire::Written::has_sets`].
+    /// See [`concoord_core::protocol::Written::has_sets`].
     pub(crate) has_sets: bool,
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use concoord::listen_on_same_host;
 use concoord_core::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
-use concoord_core::wire::{Hello, PREAMBLE, Welcome, read_message};
+use concoord_core::protocol::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener};

@@ -16,9 +16,9 @@ use std::rc::Rc;
 
 use concoord_core::durable::Snapshot;
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
+use concoord_core::protocol::{FrameError, PeerHello, PeerMessage, Purpose, Welcome, read_message};
 use concoord_core::replica::{Contact, Event};
 use concoord_core::view::ReplicaId;
-use concoord_core::wire::{FrameError, PeerHello, PeerMessage, Purpose, Welcome, read_message};
 
 use crate::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::dialer::{DialError, Dialer, REDIAL};

@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use concoord_core::protocol::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_core::replica::Replica;
-use concoord_core::wire::{ClientHello, PeerHello, Purpose, Status, Welcome};
 
 use crate::inbox::Inbox;
 

@@ -17,8 +17,10 @@ use bytes::BytesMut;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::object::Interface;
+use concoord_core::protocol::{
+    FromWorker, ToWorker, Written, read_message, take_frame, write_frame,
+};
 use concoord_core::replica::{Event, WorkerAction};
-use concoord_core::wire::{FromWorker, ToWorker, Written, read_message, take_frame, write_frame};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::UnixStream;

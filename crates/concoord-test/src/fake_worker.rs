@@ -19,11 +19,11 @@ use concoord_core::call::Outcome;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::object::{Interface, Method};
-use concoord_core::value::Value;
-use concoord_core::wire::{
+use concoord_core::protocol::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, StepProgress, ToWorker, WAKE, Written,
     read_message, take_frame, write_frame,
 };
+use concoord_core::value::Value;
 use rustix::cmsg_space;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 

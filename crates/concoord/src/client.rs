@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use concoord_core::call::{Guard, ObjectName};
 use concoord_core::object::Interface;
-use concoord_core::wire::Status;
+use concoord_core::protocol::Status;
 
 pub use self::completion_queue::{Completion, CompletionQueue, PreparedCall, StartedCall};
 use self::shared::Shared;

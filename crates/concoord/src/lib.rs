@@ -119,10 +119,10 @@ pub use client::{
 };
 pub use concoord_core::call::{Guard, ObjectName, Refusal};
 pub use concoord_core::object::{Interface, Method, Parameter, ParameterKind};
+pub use concoord_core::protocol::Status;
 pub use concoord_core::value::{
     Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value, ValueError,
 };
-pub use concoord_core::wire::Status;
 pub use error::{Attempts, Error};
 #[doc(hidden)]
 pub use names::message as dns_message;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use concoord_core::call::{Outcome, Refusal};
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_core::object::Interface;
+use concoord_core::protocol::Status;
 use concoord_core::value::ValueError;
-use concoord_core::wire::Status;
 
 use crate::session::Reply;
 use crate::{Arguments, Error, Value};

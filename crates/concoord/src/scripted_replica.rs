@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use concoord_core::call::{Call, Outcome, SessionId};
 use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::view::ClusterId;
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Welcome, read_message, take_frame, write_frame,
 };
+use concoord_core::view::ClusterId;
 
 use crate::Value;
 

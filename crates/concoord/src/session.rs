@@ -76,8 +76,8 @@ use bytes::BytesMut;
 use concoord_core::call::{Outcome, SessionId};
 use concoord_core::limits::SESSION_TIMEOUT;
 use concoord_core::object::Interface;
+use concoord_core::protocol::{Request, Status, write_frame};
 use concoord_core::view::ClusterId;
-use concoord_core::wire::{Request, Status, write_frame};
 
 use self::calls::Calls;
 pub(crate) use self::calls::NewCall;

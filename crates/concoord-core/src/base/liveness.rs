@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::limits::MEMBERS_MAX;
+use crate::protocol::HealthProblem;
 use crate::view::{Process, ReplicaId, View};
-use crate::wire::HealthProblem;
 
 /// A restarted service or a changed route may refuse some connections, too.
 const REFUSALS_MIN: u32 = 5;

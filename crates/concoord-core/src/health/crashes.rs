@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use crate::base::Base;
 use crate::call::CallId;
-use crate::machine::Machine;
 use crate::session::CallStatus;
+use crate::state_machine::Machine;
 use crate::view::{ReplicaId, View};
 
 /// How long a replica waits for the log to skip a call that another replica says has run.

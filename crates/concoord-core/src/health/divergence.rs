@@ -9,10 +9,10 @@ use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, Worker
 use crate::base::Base;
 use crate::call::CallId;
 use crate::entry::{Command, unpack};
-use crate::machine::AnswerHash;
+use crate::protocol::{DivergenceMessage, PeerMessage};
 use crate::readiness::Problem;
+use crate::state_machine::AnswerHash;
 use crate::view::{ReplicaId, Role, View, ViewId};
-use crate::wire::{DivergenceMessage, PeerMessage};
 
 #[derive(Default)]
 pub(super) struct Divergence {

@@ -42,7 +42,7 @@
 //! 5. If all other replicas with objects are gone, the diverged one has the only copy. Then it serves
 //!    calls again.
 //! 6. A replica that diverges again within an hour waits before it is added again
-//!    ([`rejoin_delay`](crate::members)).
+//!    ([`rejoin_delay`](crate::membership)).
 //!
 //! # Invariants
 //!
@@ -70,9 +70,9 @@ use std::time::Duration;
 
 use crate::call::CallId;
 use crate::limits::COMPARED_ANSWERS_MAX;
-use crate::machine::AnswerHash;
+use crate::protocol::{AnswerList, DivergenceMessage};
+use crate::state_machine::AnswerHash;
 use crate::view::ReplicaId;
-use crate::wire::{AnswerList, DivergenceMessage};
 
 /// How often the leader asks.
 const ASK_EVERY: Duration = Duration::from_millis(250);

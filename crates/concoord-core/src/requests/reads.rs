@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use crate::call::{Call, ConnectionId, SessionId};
 use crate::limits::HOSTED_READS_BYTES_MAX;
-use crate::machine::Machine;
-use crate::wire::HostedCall;
+use crate::protocol::HostedCall;
+use crate::state_machine::Machine;
 
 /// Time after which a replica requests a read index again. It checks this every `CHECK_TICKS`.
 const INDEX_TIMEOUT: Duration = Duration::from_millis(100);

@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 use crate::call::{Call, ConnectionId, Outcome};
 use crate::events::Action;
 use crate::limits::{CONNECTION_HOSTED_READS_MAX, UNREAD_REPLY_BYTES};
-use crate::wire::Answer;
+use crate::protocol::Answer;
 
 /// The replies of one connection.
 #[derive(Default)]

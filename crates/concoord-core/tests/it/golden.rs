@@ -41,7 +41,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use concoord_core::wire::{AdminRequest, MemberSelector};
+use concoord_core::protocol::{AdminRequest, MemberSelector};
 use goldenscript::{Argument, Command, Context};
 
 use self::cluster::{Cluster, Options};

@@ -13,9 +13,9 @@ use concoord_core::limits::{
     HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
     UNFINISHED_BYTES_MAX,
 };
+use concoord_core::protocol::{Answer, HostedCall, PeerMessage, Request, StepProgress, Welcome};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica, WorkerAction};
 use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
-use concoord_core::wire::{Answer, HostedCall, PeerMessage, Request, StepProgress, Welcome};
 
 use crate::list::LIST;
 

@@ -1,8 +1,8 @@
 //! Changes of the membership: proven deaths, forced recovery, and requests of operators.
 
 use concoord_core::limits::ADMIN_REQUESTS_MAX;
+use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
 use concoord_core::view::{Cause, Role};
-use concoord_core::wire::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
 use tracing::Level;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check};

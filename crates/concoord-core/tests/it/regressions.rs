@@ -6,8 +6,8 @@ use concoord_core::call::{Call, SessionId};
 use concoord_core::limits::{
     ARGUMENT_BYTES_MAX, CHECKPOINT_LOG_BYTES, CONNECTION_SESSIONS_MAX, FORWARDED_BYTES_MAX,
 };
+use concoord_core::protocol::{Answer, Request};
 use concoord_core::view::Role;
-use concoord_core::wire::{Answer, Request};
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
 use crate::world::World;

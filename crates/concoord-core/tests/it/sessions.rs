@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use concoord_core::call::SessionId;
-use concoord_core::wire::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request};
 
 use crate::member_changes::run_admin;
 use crate::sim::{SECOND, cluster};

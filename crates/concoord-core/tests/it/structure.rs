@@ -17,23 +17,23 @@ const LAYERS: [&str; 24] = [
     "entry",
     "durable",
     "wal",
-    "consensus",
+    "raft",
     "snapshot",
-    "wire",
+    "protocol",
     "events",
-    "machine",
+    "state_machine",
     "readiness",
     "base",
     "witness",
     "requests",
-    "members",
+    "membership",
     "snapshots",
     "health",
     "replica",
 ];
 
 /// The components of a replica, which see only [`LAYERS`] up to `witness`, and never each other.
-const COMPONENTS: [&str; 4] = ["requests", "members", "snapshots", "health"];
+const COMPONENTS: [&str; 4] = ["requests", "membership", "snapshots", "health"];
 
 /// Returns the path of each source file below `src`, and its code without comments and tests.
 fn sources() -> Vec<(PathBuf, String)> {

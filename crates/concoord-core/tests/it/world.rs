@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use concoord_core::call::ConnectionId;
+use concoord_core::protocol::{Answer, PeerMessage, Purpose, Request};
 use concoord_core::replica::{Action, Event, Replica};
 use concoord_core::view::{ClusterId, Member, ReplicaId, Role};
-use concoord_core::wire::{Answer, PeerMessage, Purpose, Request};
 use concoord_test::Random;
 
 use self::checks::Checks;

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use concoord::Status;
+use concoord_core::protocol::AdminRequest;
 use concoord_core::view::View;
-use concoord_core::wire::AdminRequest;
 
 use super::exit::{Exit, Failure};
 use super::output::{note, say};

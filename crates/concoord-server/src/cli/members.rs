@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use concoord_core::protocol::{AdminRequest, MemberSelector};
 use concoord_core::view::{ReplicaId, View};
-use concoord_core::wire::{AdminRequest, MemberSelector};
 use serde_json::json;
 
 use super::exit::Failure;

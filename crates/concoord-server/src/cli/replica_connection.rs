@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::wire::{ClientHello, Hello, Welcome, read_message};
+use concoord_core::protocol::{ClientHello, Hello, Welcome, read_message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
 use concoord_core::limits::LOG_BYTES_MAX;
-use concoord_core::wire::{HostedCall, SKIPPED, ToWorker, write_frame};
+use concoord_core::protocol::{HostedCall, SKIPPED, ToWorker, write_frame};
 
 /// Bytes of calls since the base, after which the journal requests a snapshot to make a new base.
 /// Normally the core requests one earlier, which serves as well.

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Call, Outcome, SessionId};
 use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::value::Value;
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Status, Welcome, read_message, take_frame,
     write_frame,
 };
+use concoord_core::value::Value;
 use concoord_test::SOON;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

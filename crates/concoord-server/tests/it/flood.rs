@@ -7,7 +7,7 @@ use std::thread;
 use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Call, Outcome, Refusal, SessionId};
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, CLIENT_FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT};
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Answer, ClientHello, HEADER_BYTES, Hello, PREAMBLE, Request, Welcome, write_frame,
 };
 use concoord_test::{SOON, until};

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use bytes::BytesMut;
 use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, HELLO_BYTES_MAX};
-use concoord_core::wire::{PREAMBLE, Request, Welcome, write_frame};
+use concoord_core::protocol::{PREAMBLE, Request, Welcome, write_frame};
 use concoord_test::{SOON, until};
 
 use crate::client::Client;

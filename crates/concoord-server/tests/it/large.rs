@@ -7,7 +7,7 @@ use concoord::{Arguments, CallOptions, ObjectName, Options, Value};
 use concoord_core::call::{Call, Outcome, SessionId};
 use concoord_core::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
 use concoord_core::objects::map;
-use concoord_core::wire::{Answer, Request};
+use concoord_core::protocol::{Answer, Request};
 use concoord_test::SOON;
 use tempfile::TempDir;
 use tokio::task::JoinSet;

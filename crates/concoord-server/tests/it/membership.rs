@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use concoord::proxy::Counter;
 use concoord_core::fingerprint::Fingerprint;
+use concoord_core::protocol::{Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome};
 use concoord_core::view::{Member, ReplicaId};
-use concoord_core::wire::{Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome};
 use concoord_test::{SOON, until};
 use rustix::process::Signal;
 

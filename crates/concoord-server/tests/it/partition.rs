@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use concoord::{Value, status_of};
 use concoord_core::call::Outcome;
-use concoord_core::wire::Answer;
+use concoord_core::protocol::Answer;
 use concoord_server::ReplicaConfig;
 use concoord_test::{SOON, until};
 

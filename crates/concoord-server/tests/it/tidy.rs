@@ -91,7 +91,7 @@ fn core_depends_on_no_runtime_and_no_random_source() {
 #[test]
 fn only_one_file_names_the_consensus_library() {
     let mut files = files(&["crates/concoord-core/src"], ".rs");
-    files.retain(|file| !file.contains("src/consensus") && text(file).contains("raft::"));
+    files.retain(|file| !file.contains("src/raft") && text(file).contains("raft_rs::"));
     assert!(files.is_empty(), "{files:?}");
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use bytes::{BufMut, BytesMut};
 use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Answer, FromWorker, HEADER_BYTES, Hello, PeerMessage, Received, Request, ToWorker, Transfer,
     Welcome, announced, read_message, take_frame, write_frame,
 };

@@ -3,12 +3,12 @@
 use bytes::BytesMut;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::HELLO_BYTES_MAX;
-use concoord_core::replica::{Config, Event, Replica};
-use concoord_core::view::ReplicaId;
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome, read_message, take_frame,
     write_frame,
 };
+use concoord_core::replica::{Config, Event, Replica};
+use concoord_core::view::ReplicaId;
 
 use super::input::Input;
 use super::recovery::{config, hosting, live, member};

@@ -9,9 +9,9 @@ use concoord_core::call::{Call, ConnectionId, SessionId};
 use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::objects::counter::Counter;
+use concoord_core::protocol::{PeerMessage, Request, Welcome};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::view::{Member, ReplicaId};
-use concoord_core::wire::{PeerMessage, Request, Welcome};
 
 use super::input::Input;
 

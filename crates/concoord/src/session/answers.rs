@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use concoord_core::call::{Outcome, Refusal};
-use concoord_core::wire::{Answer, Welcome};
+use concoord_core::protocol::{Answer, Welcome};
 
 use super::link::{Connection, Link};
 use super::{Query, Reply, Session};

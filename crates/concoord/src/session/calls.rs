@@ -41,8 +41,8 @@ use concoord_core::limits::{
     CONNECTION_BYTES_MAX, RECEIVED_MAX, SESSION_CALLS_MAX, SESSION_IDLE_REPLY_BYTES,
 };
 use concoord_core::object::CREATE;
+use concoord_core::protocol::{Request, write_frame};
 use concoord_core::view::ClusterId;
-use concoord_core::wire::{Request, write_frame};
 
 use super::Ticket;
 use super::creation::Creation;

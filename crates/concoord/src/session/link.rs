@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
-use concoord_core::wire::{
+use concoord_core::protocol::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
 };
 

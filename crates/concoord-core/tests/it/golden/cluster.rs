@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use concoord_core::durable::Snapshot;
 use concoord_core::fingerprint::Fingerprint;
+use concoord_core::protocol::{PeerMessage, Purpose};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::view::{Member, Process, ReplicaId, Role, View};
-use concoord_core::wire::{PeerMessage, Purpose};
 
 use super::describe::Printed;
 use super::golden_counter::{COUNTER, Counter};

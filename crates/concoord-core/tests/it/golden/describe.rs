@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use concoord_core::wire::DivergenceMessage;
-use concoord_core::wire::{AdminRequest, PeerMessage};
+use concoord_core::protocol::DivergenceMessage;
+use concoord_core::protocol::{AdminRequest, PeerMessage};
 
 /// What the sender of a stream has printed before.
 #[derive(Clone, Debug, Default)]

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use concoord_core::call::ConnectionId;
+use concoord_core::protocol::{PeerMessage, Purpose, Welcome};
 use concoord_core::replica::Event;
 use concoord_core::view::ReplicaId;
-use concoord_core::wire::{PeerMessage, Purpose, Welcome};
 
 use super::cluster::{Cluster, LATENCY, Step};
 use super::describe::describe;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use concoord_core::call::{CallId, Outcome, Refusal};
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
+use concoord_core::protocol::{HostedCall, STEPS, StepProgress};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_core::value::{Arguments, Value};
-use concoord_core::wire::{HostedCall, STEPS, StepProgress};
 
 use super::cluster::{Cluster, Step};
 use super::golden_counter::Counter;

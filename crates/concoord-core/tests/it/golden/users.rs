@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
 use concoord_core::durable::Snapshot;
 use concoord_core::objects::lock;
+use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request};
 use concoord_core::replica::Event;
 use concoord_core::value::{Arguments, Value};
-use concoord_core::wire::{AdminRequest, AdminResponse, Answer, Request};
 
 use super::cluster::Cluster;
 use super::describe::describe_request;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use concoord_core::call::Outcome;
+use concoord_core::protocol::Answer;
 use concoord_core::replica::{Action, Replica};
 use concoord_core::view::{ClusterId, ReplicaId, View};
-use concoord_core::wire::Answer;
 
 use super::World;
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use concoord_core::call::{Call, ConnectionId, Outcome, Refusal, SessionId};
+use concoord_core::protocol::{Answer, ClientHello, Request, Welcome};
 use concoord_core::replica::Event;
 use concoord_core::value::{Arguments, Value};
-use concoord_core::wire::{Answer, ClientHello, Request, Welcome};
 
 use super::{SimEvent, Time, World};
 use crate::history::{Kind, Operation};

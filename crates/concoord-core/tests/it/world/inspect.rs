@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use concoord_core::protocol::Answer;
 use concoord_core::replica::Replica;
 use concoord_core::view::{ReplicaId, Role, View};
-use concoord_core::wire::Answer;
 
 use super::{Node, World};
 

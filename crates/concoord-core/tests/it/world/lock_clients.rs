@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use concoord_core::call::SessionId;
 use concoord_core::call::{Call, CallId, ConnectionId, Guard, ObjectName, Outcome, Refusal};
+use concoord_core::protocol::{Answer, ClientHello, Request, Welcome};
 use concoord_core::replica::Event;
 use concoord_core::value::{Arguments, Value};
-use concoord_core::wire::{Answer, ClientHello, Request, Welcome};
 
 use super::{SimEvent, Time, World};
 

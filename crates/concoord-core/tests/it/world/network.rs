@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use bytes::BytesMut;
 use concoord_core::call::ConnectionId;
 use concoord_core::limits::FRAME_BYTES_MAX;
+use concoord_core::protocol::{PeerMessage, Purpose, Welcome, write_frame};
 use concoord_core::replica::Event;
 use concoord_core::view::ReplicaId;
-use concoord_core::wire::{PeerMessage, Purpose, Welcome, write_frame};
 
 use super::{SimEvent, Time, World};
 

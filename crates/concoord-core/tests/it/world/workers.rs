@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use concoord_core::call::{CallId, Outcome, Refusal};
 use concoord_core::object::{Context, Object, Reply, Restore, Step};
+use concoord_core::protocol::{HostedCall, LOST, StepProgress};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_core::value::{Arguments, Value};
-use concoord_core::wire::{HostedCall, LOST, StepProgress};
 
 use super::{SimEvent, World};
 use crate::list::List;

@@ -1,7 +1,7 @@
 //! Tests of the journal without a worker.
 
 use concoord_core::call::{CallId, SessionId};
-use concoord_core::wire::{HostedCall, SKIPPED, read_message, take_frame};
+use concoord_core::protocol::{HostedCall, SKIPPED, read_message, take_frame};
 
 use super::requests::JOURNAL_CALLS_MAX;
 use super::*;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use concoord_core::call::{Outcome, Refusal};
+use concoord_core::protocol::{HostedCall, StepProgress};
 use concoord_core::value::Value;
-use concoord_core::wire::{HostedCall, StepProgress};
 use concoord_test::fake_worker::{self, CHANGED, HANGS_OF_SNAPSHOT};
 use tokio::task::LocalSet;
 

@@ -12,8 +12,8 @@ use std::time::Instant;
 use concoord_core::call::{Call, Outcome, Refusal};
 use concoord_core::limits::ARGUMENT_BYTES_MAX;
 use concoord_core::object::Interface;
+use concoord_core::protocol::{Answer, Request, Welcome};
 use concoord_core::view::{Member, ReplicaId};
-use concoord_core::wire::{Answer, Request, Welcome};
 
 use super::*;
 use crate::Exception;

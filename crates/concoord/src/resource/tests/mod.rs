@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use concoord_core::call::{Call, Outcome};
-use concoord_core::wire::Answer;
+use concoord_core::protocol::Answer;
 
 use super::*;
 use crate::Options;

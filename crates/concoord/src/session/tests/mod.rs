@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use concoord_core::call::{CallId, Refusal};
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE, SESSION_CALLS_MAX};
-use concoord_core::wire::{
+use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Welcome, read_message, take_frame,
 };
 use concoord_test::Random;

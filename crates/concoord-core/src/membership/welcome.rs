@@ -16,9 +16,9 @@
 use tracing::Level;
 
 use crate::base::{Base, Phase};
+use crate::protocol::{PeerHello, Purpose, Welcome};
 use crate::readiness::{NotReady, text};
 use crate::view::{ReplicaId, View, ViewId};
-use crate::wire::{PeerHello, Purpose, Welcome};
 
 /// What [`check_hello`] must know besides the view.
 pub(super) struct HelloFacts<'a> {

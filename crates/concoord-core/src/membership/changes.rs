@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::base::Base;
 use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
+use crate::protocol::{AdminRequest, HealthProblem, MemberSelector};
 use crate::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
-use crate::wire::{AdminRequest, HealthProblem, MemberSelector};
 
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
@@ -332,7 +332,7 @@ fn heard_recently(id: ReplicaId, base: &Base) -> bool {
 }
 
 /// Whether that member is this replica, or has sent a message within two heartbeats. The
-/// documentation of [`crate::members`] explains why this is so strict.
+/// documentation of [`crate::membership`] explains why this is so strict.
 fn is_responsive(id: ReplicaId, base: &Base) -> bool {
     let just_now = 2 * base.config.heartbeat;
     let is_contact_known = base.liveness.has_listened(base.now(), just_now);

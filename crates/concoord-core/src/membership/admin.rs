@@ -19,9 +19,9 @@ use std::time::Duration;
 use crate::base::Base;
 use crate::call::ConnectionId;
 use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
+use crate::protocol::{AdminRequest, AdminResponse, MemberSelector, Welcome};
 use crate::readiness::{NotReady, text};
 use crate::view::{Member, Role, View};
-use crate::wire::{AdminRequest, AdminResponse, MemberSelector, Welcome};
 
 /// After this many refused connections, no replica is at the address to be added.
 const REFUSALS_MAX: u32 = 3;

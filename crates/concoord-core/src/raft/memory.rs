@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
-use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
+use raft_rs::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft_rs::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::snapshot_offers::{Audience, SnapshotOffers};
 use crate::limits::{CHECKPOINT_LOG_BYTES_MAX, LOG_BYTES_MAX, LOG_HELD_BYTES_MAX};
@@ -131,7 +131,7 @@ fn size(entry: &Entry) -> usize {
 }
 
 impl Storage for MemoryLog {
-    fn initial_state(&self) -> raft::Result<RaftState> {
+    fn initial_state(&self) -> raft_rs::Result<RaftState> {
         Ok(RaftState::new(self.hard_state.clone(), self.members.clone()))
     }
 
@@ -141,7 +141,7 @@ impl Storage for MemoryLog {
         high: u64,
         bytes_max: impl Into<Option<u64>>,
         _: GetEntriesContext,
-    ) -> raft::Result<Vec<Entry>> {
+    ) -> raft_rs::Result<Vec<Entry>> {
         let compacted = Error::Store(StorageError::Compacted);
         let (Some(from), Some(to)) = (self.at(low), self.at(high)) else { return Err(compacted) };
         let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
@@ -158,7 +158,7 @@ impl Storage for MemoryLog {
         Ok(entries)
     }
 
-    fn term(&self, index: u64) -> raft::Result<u64> {
+    fn term(&self, index: u64) -> raft_rs::Result<u64> {
         if index == self.start.0 {
             return Ok(self.start.1);
         }
@@ -166,15 +166,15 @@ impl Storage for MemoryLog {
         self.entries.get(at).map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
-    fn first_index(&self) -> raft::Result<u64> {
+    fn first_index(&self) -> raft_rs::Result<u64> {
         Ok(self.start.0 + 1)
     }
 
-    fn last_index(&self) -> raft::Result<u64> {
+    fn last_index(&self) -> raft_rs::Result<u64> {
         Ok(self.last_index())
     }
 
-    fn snapshot(&self, index_min: u64, to: u64) -> raft::Result<Snapshot> {
+    fn snapshot(&self, index_min: u64, to: u64) -> raft_rs::Result<Snapshot> {
         let offered = self.offers.get(to, index_min.max(self.start.0));
         offered.ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::{
+use raft_rs::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
 };
 use serde::{Deserialize, Serialize};
@@ -265,7 +265,7 @@ impl WireEntry {
 
 impl WireSnapshot {
     /// Converts the metadata. The library has no state.
-    fn pack(snapshot: raft::eraftpb::Snapshot) -> Self {
+    fn pack(snapshot: raft_rs::eraftpb::Snapshot) -> Self {
         let metadata = snapshot.get_metadata();
         let members = metadata.get_conf_state();
         Self {
@@ -278,8 +278,8 @@ impl WireSnapshot {
         }
     }
 
-    fn unpack(self) -> raft::eraftpb::Snapshot {
-        let mut snapshot = raft::eraftpb::Snapshot::default();
+    fn unpack(self) -> raft_rs::eraftpb::Snapshot {
+        let mut snapshot = raft_rs::eraftpb::Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.index = self.index;
         metadata.term = self.term;

@@ -3,8 +3,8 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::call::{CallId, Outcome};
+use crate::protocol::StepProgress;
 use crate::value::Value;
-use crate::wire::StepProgress;
 
 /// The hash of an answer: a result, an exception, or the fact that a call is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

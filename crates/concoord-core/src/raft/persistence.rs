@@ -42,7 +42,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfState, Entry, HardState};
+use raft_rs::eraftpb::{ConfState, Entry, HardState};
 
 use super::envelope::{change_of, entry_of};
 use super::memory::MemoryLog;

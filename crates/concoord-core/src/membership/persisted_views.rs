@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use crate::base::Base;
 use crate::events::Action;
 use crate::limits::MEMBERS_MAX;
+use crate::protocol::PeerMessage;
 use crate::view::{Member, ReplicaId, View};
-use crate::wire::PeerMessage;
 
 /// Recovery epoch and number of a view.
 type ViewNumber = (u64, u64);

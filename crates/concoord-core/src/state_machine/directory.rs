@@ -14,8 +14,8 @@ use crate::call::{Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use crate::limits::OBJECTS_MAX;
 use crate::object::{CREATE, INIT};
 use crate::objects;
+use crate::protocol::REMOVE;
 use crate::value::{Arguments, Exception, Value};
-use crate::wire::REMOVE;
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
 /// has 0.

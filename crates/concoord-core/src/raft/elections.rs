@@ -5,7 +5,7 @@
 //! depends on its rank among the voters (`Consensus::leader_lost`). Pre-votes make this harmless
 //! if only one connection was cut.
 
-use raft::StateRole;
+use raft_rs::StateRole;
 
 use super::{Consensus, Random};
 use crate::view::View;
@@ -39,7 +39,7 @@ impl Consensus {
         let earlier = candidates.filter(|voter| (voter.witness, voter.id) < me).count();
         let rank = u32::try_from(earlier).unwrap_or(u32::MAX);
         let term = self.node.raft.term;
-        self.node.raft.become_follower(term, raft::INVALID_ID);
+        self.node.raft.become_follower(term, raft_rs::INVALID_ID);
         self.early_election = Some(EarlyElection { rank, ticks: 0, tries: EARLY_CAMPAIGNS_MAX });
         if rank == 0 {
             self.campaign_early();

@@ -34,9 +34,9 @@ use crate::durable::Snapshot;
 use crate::entry::{Command, Times};
 use crate::object::{Interface, Object, Step};
 use crate::objects;
+use crate::protocol::{CANCEL, HostedCall, LOST, REMOVE, STEPS, StepProgress, WAKE};
 use crate::session::{Admission, CallStatus};
 use crate::view::{ReplicaId, View};
-use crate::wire::{CANCEL, HostedCall, LOST, REMOVE, STEPS, StepProgress, WAKE};
 
 /// The default object of a cluster, and the classes of its worker.
 pub struct Hosting {

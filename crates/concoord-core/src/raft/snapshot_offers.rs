@@ -21,8 +21,8 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use raft::SnapshotStatus;
-use raft::eraftpb::{ConfState, Snapshot as Metadata};
+use raft_rs::SnapshotStatus;
+use raft_rs::eraftpb::{ConfState, Snapshot as Metadata};
 
 use super::Consensus;
 use crate::durable::Snapshot;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::AdminRequest;
 use crate::call::{CallId, SessionId};
-use crate::consensus::Envelope;
 use crate::entry::Command;
+use crate::raft::Envelope;
 use crate::snapshot::SnapshotHeader;
 use crate::view::{Member, ReplicaId, View};
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use crate::base::{Base, Phase};
 use crate::events::Contact;
 use crate::limits::MEMBERS_MAX;
+use crate::protocol::Purpose;
 use crate::view::{Member, ReplicaId, View, ViewId};
-use crate::wire::Purpose;
 
 /// How often the same problem is logged. The connection is tried again all the time: another replica
 /// may use the address now.

@@ -50,8 +50,8 @@ mod snapshot_offers;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfState, Entry, Message, MessageType};
-use raft::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
+use raft_rs::eraftpb::{ConfState, Entry, Message, MessageType};
+use raft_rs::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
 
 use self::elections::EarlyElection;
 pub use self::envelope::Envelope;
@@ -209,7 +209,7 @@ impl Consensus {
         applied: u64,
         persistence: Option<Persistence>,
     ) -> Self {
-        let config = raft::Config {
+        let config = raft_rs::Config {
             id: id.0,
             election_tick: timing.election,
             // A witness waits up to three election timeouts, see `reset_election_timeout`.
@@ -227,7 +227,7 @@ impl Consensus {
             skip_bcast_commit: true,
             max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
             max_committed_size_per_ready: 4 * ENTRY_FULL_BYTES as u64,
-            ..raft::Config::default()
+            ..raft_rs::Config::default()
         };
         let logger = slog::Logger::root(ToTracing, slog::o!());
         let node =
@@ -654,7 +654,7 @@ impl Consensus {
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
-        Some(self.node.raft.leader_id).filter(|id| *id != raft::INVALID_ID).map(ReplicaId)
+        Some(self.node.raft.leader_id).filter(|id| *id != raft_rs::INVALID_ID).map(ReplicaId)
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -765,7 +765,7 @@ impl Consensus {
 
 /// Returns the snapshot and the records to persist.
 fn data_to_persist(
-    ready: &raft::Ready,
+    ready: &raft_rs::Ready,
     restored: Option<&Committed>,
 ) -> (Option<Snapshot>, Vec<Record>) {
     let mut records = Vec::with_capacity(ready.entries().len() + 2);

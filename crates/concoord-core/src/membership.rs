@@ -94,11 +94,11 @@ use crate::base::{Base, Phase};
 use crate::call::ConnectionId;
 use crate::events::{Action, Contact};
 use crate::limits::MEMBERS_MAX;
-use crate::readiness::NotReady;
-use crate::view::{Cause, Change, Member, Process, ReplicaId, Role, View};
-use crate::wire::{
+use crate::protocol::{
     AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, PeerMessage, Purpose, Welcome,
 };
+use crate::readiness::NotReady;
+use crate::view::{Cause, Change, Member, Process, ReplicaId, Role, View};
 use crate::witness;
 
 /// Ticks between two requests to join or to leave.
