@@ -1,7 +1,7 @@
 //! What all components of a replica build on: its configuration, its phase and clock, the
 //! consensus, the state machine, and what it knows of the other members.
 //!
-//! A component ([`Requests`](crate::requests), [`Members`](crate::membership),
+//! A component ([`Requests`](crate::requests), [`Membership`](crate::membership),
 //! [`Snapshots`](crate::snapshots), [`Health`](crate::health)) gets the base as a parameter. So it
 //! can see who leads, propose entries, and send messages. Components never see each other: the
 //! [`Replica`](crate::replica::Replica) passes on what one of them returns.

@@ -108,7 +108,7 @@ const REQUEST_TICKS: u64 = 10;
 const FOUND_MAX: usize = 2 * MEMBERS_MAX;
 
 #[derive(Default)]
-pub(crate) struct Members {
+pub(crate) struct Membership {
     changes: Changes,
     admin: AdminRequests,
     contacts: Contacts,
@@ -126,7 +126,7 @@ pub(crate) struct Solo {
     pub(crate) text: String,
 }
 
-impl Members {
+impl Membership {
     /// Returns the addresses that the server must keep a connection to.
     pub(crate) fn contacts(&self, base: &Base) -> Vec<Contact> {
         // The leader adds a replica once it answers at its address. A stream to this address may
@@ -657,7 +657,7 @@ impl Members {
         self.expire_requests(base);
         let Self { admin, changes, .. } = self;
         let responses = admin.check(|open| match open.progress(not_ready.as_ref(), base) {
-            RequestProgress::Report(response) => response,
+            RequestProgress::Respond(response) => response,
             RequestProgress::AskLeader => ask_leader(open, changes, base),
         });
         for (connection, response) in responses {

@@ -13,7 +13,7 @@
 //! # Components
 //!
 //! ```text
-//! Requests   Members   Snapshots   Health       decide what follows from events
+//! Requests   Membership   Snapshots   Health       decide what follows from events
 //!     └───────────┴───────────┴─────────┘
 //!                       Base                       configuration, clock, contact with members
 //!               ┌────────┴────────┐
@@ -33,7 +33,7 @@ use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
 pub use crate::events::{Action, Config, Contact, Event, WorkerAction};
 use crate::health::{Health, Remedy};
-use crate::membership::{Members, Solo};
+use crate::membership::{Membership, Solo};
 use crate::protocol::{
     AdminRequest, Answer, ClientHello, HostedCall, PeerHello, PeerMessage, Purpose, Request,
     Status, StepProgress, Welcome,
@@ -54,7 +54,7 @@ const CHECK_TICKS: u64 = 20;
 pub struct Replica {
     base: Base,
     requests: Requests,
-    members: Members,
+    membership: Membership,
     snapshots: Snapshots,
     health: Health,
     /// Whether [`Action::Serving`] was returned.
@@ -68,7 +68,7 @@ impl Replica {
     pub fn new(config: Config, hosting: Hosting) -> Self {
         Self {
             requests: Requests::default(),
-            members: Members::default(),
+            membership: Membership::default(),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
             has_reported_serving: false,
@@ -122,7 +122,7 @@ impl Replica {
         base.actions.retain(|action| matches!(action, Action::Worker(_)));
         this.snapshots.discard();
         base.phase = Phase::Joined;
-        this.members.restarted(base);
+        this.membership.restarted(base);
         this.view_changed();
         this.rejoin_if_skipped_call_ran();
         Ok(this)
@@ -182,7 +182,7 @@ impl Replica {
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
                 self.requests.disconnected(connection);
-                self.members.disconnected(connection);
+                self.membership.disconnected(connection);
                 self.snapshots.disconnected(connection);
             }
             Event::Receiving(connection) => self.requests.renew_sessions(connection, &self.base),
@@ -199,7 +199,7 @@ impl Replica {
                 }
             }
             Event::Unreached(address, refused) => {
-                self.members.connection_failed(address, refused, &mut self.base);
+                self.membership.connection_failed(address, refused, &mut self.base);
                 for id in self.base.connection_failed(address, refused) {
                     self.handle_death(id);
                 }
@@ -207,10 +207,10 @@ impl Replica {
             Event::SnapshotSent(id, arrived) => self.base.consensus.snapshot_sent(id, arrived),
             Event::Welcomed(address, welcome) => {
                 let is_diverged = self.health.has_diverged();
-                self.members.handle_welcome(address, welcome, is_diverged, &mut self.base);
+                self.membership.handle_welcome(address, welcome, is_diverged, &mut self.base);
             }
             Event::Found(addresses) => {
-                self.members.handle_found_addresses(addresses, &mut self.base);
+                self.membership.handle_found_addresses(addresses, &mut self.base);
             }
             Event::Done(done, due) => self.handle_progress(done, due),
             Event::WorkerAvailable(result) => {
@@ -230,7 +230,7 @@ impl Replica {
             }
             Event::Persisted(number) => {
                 let solo = self.base.consensus.persisted(number);
-                self.members.persisted(number, &mut self.base);
+                self.membership.persisted(number, &mut self.base);
                 if let Some(view) = solo {
                     self.went_solo(view);
                 }
@@ -274,12 +274,12 @@ impl Replica {
     fn handle_admin_request(&mut self, connection: ConnectionId, request: AdminRequest) {
         let not_ready = self.not_ready();
         let base = &mut self.base;
-        let solo = self.members.handle_admin_request(connection, request, not_ready, base);
+        let solo = self.membership.handle_admin_request(connection, request, not_ready, base);
         if let Some(solo) = solo {
             self.go_solo(solo);
             // The request may have ended: tell the operator.
             let not_ready = self.not_ready();
-            self.members.check_admin_requests(not_ready, &mut self.base);
+            self.membership.check_admin_requests(not_ready, &mut self.base);
         }
     }
 
@@ -299,7 +299,7 @@ impl Replica {
 
     /// Processes a message of a peer.
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, requests, members, health, .. } = self;
+        let Self { base, requests, membership, health, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -334,17 +334,17 @@ impl Replica {
                 requests.handle_forwarded(from, commands, now);
             }
             PeerMessage::ActiveSessions(sessions) => requests.handle_active_sessions(sessions, now),
-            PeerMessage::Join(member) => members.handle_join_request(member, base),
-            PeerMessage::Leave => members.handle_leave_request(from, base),
+            PeerMessage::Join(member) => membership.handle_join_request(member, base),
+            PeerMessage::Leave => membership.handle_leave_request(from, base),
             PeerMessage::Removed(view) => {
-                members.handle_own_removal(&view, health.has_diverged(), base);
+                membership.handle_own_removal(&view, health.has_diverged(), base);
             }
             PeerMessage::ViewPersisted(recovery_epoch, number) => {
-                members.handle_persisted_view(from, (recovery_epoch, number));
+                membership.handle_persisted_view(from, (recovery_epoch, number));
             }
-            PeerMessage::Admin(request) => members.handle_forwarded_request(from, request, base),
+            PeerMessage::Admin(request) => membership.handle_forwarded_request(from, request, base),
             PeerMessage::AdminRefused(request, reason) => {
-                members.handle_refused_request(request, &reason, base);
+                membership.handle_refused_request(request, &reason, base);
             }
             PeerMessage::Unhealthy(problem) => Health::handle_unhealthy(from, problem, base),
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
@@ -370,7 +370,7 @@ impl Replica {
             return;
         }
         self.base.liveness.heard(id, self.base.now());
-        self.members.peer_reached(id, &mut self.base);
+        self.membership.peer_reached(id, &mut self.base);
         // Commands that were forwarded on the last stream may be lost.
         if self.base.serving_leader() == Some(id) {
             self.requests.resubmit_all();
@@ -391,7 +391,7 @@ impl Replica {
     fn handle_death(&mut self, id: ReplicaId) {
         self.peer_lost(id);
         self.go_solo_if_proven();
-        self.members.propose_change(&mut self.base);
+        self.membership.propose_change(&mut self.base);
     }
 
     /// The worker has made progress. `due` is the log time at which its next timer fires.
@@ -425,7 +425,7 @@ impl Replica {
         let has_others = self.base.view().voters_with_objects().any(|other| other.id != me);
         if self.base.phase == Phase::Joined && has_others {
             self.base.phase = Phase::Leaving { rejoin: None };
-            self.members.request_leave(&mut self.base);
+            self.membership.request_leave(&mut self.base);
         } else {
             self.base.stop(Ok("stopped".into()));
         }
@@ -439,7 +439,7 @@ impl Replica {
         let remedy = health.check_divergence(base);
         self.apply_remedy(remedy);
         if let Some(problem) = self.health.report_problem(&mut self.base) {
-            self.members.transfer_leadership(&problem.to_string(), &mut self.base);
+            self.membership.transfer_leadership(&problem.to_string(), &mut self.base);
         }
         // Followers learn the last commit index at the next tick, if no append has carried it
         // before.
@@ -457,7 +457,7 @@ impl Replica {
             Phase::AwaitingGreeting { .. } | Phase::Stopped => {}
             Phase::Joining => {
                 let not_ready = self.not_ready();
-                self.members.tick(not_ready, &mut self.base);
+                self.membership.tick(not_ready, &mut self.base);
             }
             Phase::Joined | Phase::Leaving { .. } => self.tick_member(),
         }
@@ -474,11 +474,11 @@ impl Replica {
             self.apply_remedy(remedy);
         }
         let not_ready = self.not_ready();
-        self.members.tick(not_ready, &mut self.base);
+        self.membership.tick(not_ready, &mut self.base);
         let remedy = self.health.rejoin_without_worker(&self.base);
         self.apply_remedy(remedy);
         self.go_solo_if_proven();
-        self.members.propose_change(&mut self.base);
+        self.membership.propose_change(&mut self.base);
     }
 }
 
@@ -509,7 +509,7 @@ impl Replica {
         // Repeat if there is a new leader: all requests are then queued again.
         loop {
             let has_room = !self.health.is_worker_full(&self.base)
-                && !self.members.is_leaving_voter_needed(&self.base);
+                && !self.membership.is_leaving_voter_needed(&self.base);
             let room = if has_room { Room::Any } else { Room::Skips };
             self.requests.propose(room, &mut self.base);
             self.requests.request_read_index(&mut self.base);
@@ -539,7 +539,7 @@ impl Replica {
             }
             self.reset_liveness();
             if matches!(self.base.phase, Phase::Leaving { .. }) && !self.base.is_serving_leader() {
-                self.members.request_leave(&mut self.base);
+                self.membership.request_leave(&mut self.base);
             }
         }
         // Other replicas must not install a state that this one is about to discard.
@@ -572,7 +572,7 @@ impl Replica {
             }
             Committed::Snapshot(snapshot) => {
                 self.restore(&snapshot)?;
-                self.members.snapshot_installed();
+                self.membership.snapshot_installed();
                 let Base { machine, actions, .. } = &mut self.base;
                 self.requests.reply_from_snapshot(&machine.state.sessions, actions);
                 self.view_changed();
@@ -617,7 +617,7 @@ impl Replica {
 
     fn apply_change(&mut self, index: u64, change: Change) {
         self.snapshots.members_changed(index, &change, &self.base);
-        self.members.apply_change(change, &mut self.base);
+        self.membership.apply_change(change, &mut self.base);
         // Replicas that join or leave wait for the commit.
         self.base.consensus.followers_wait();
         self.view_changed();
@@ -661,19 +661,19 @@ impl Replica {
         base.consensus.set_witnesses(&view);
         base.liveness.set_members(&view, base.clock.now());
         self.health.set_members(&view, base);
-        self.members.view_changed(has_joined, base);
+        self.membership.view_changed(has_joined, base);
         // Clients connect to these if this replica fails.
         let members = view.voters_with_objects().map(|member| member.address).collect();
         self.requests.send_to_all(&Answer::Members(members), base);
         base.actions.extend([Action::View(view), Action::Contacts]);
         let not_ready = self.not_ready();
-        self.members.check_admin_requests(not_ready, &mut self.base);
+        self.membership.check_admin_requests(not_ready, &mut self.base);
     }
 
     /// Starts to count the silence of all members and clients now.
     fn reset_liveness(&mut self) {
         self.base.liveness.reset(self.base.now());
-        self.members.reset();
+        self.membership.reset();
         self.requests.reset_activity(&self.base);
     }
 
@@ -701,12 +701,12 @@ impl Replica {
         if self.base.phase == Phase::Joined && !self.health.has_diverged() {
             self.base.note(tracing::Level::WARN, reason.to_string());
             self.base.phase = Phase::Leaving { rejoin: Some(reason) };
-            self.members.request_leave(&mut self.base);
+            self.membership.request_leave(&mut self.base);
         }
     }
 
     fn go_solo_if_proven(&mut self) {
-        if let Some(solo) = self.members.decide_solo(self.health.has_diverged(), &self.base) {
+        if let Some(solo) = self.membership.decide_solo(self.health.has_diverged(), &self.base) {
             self.go_solo(solo);
         }
     }
@@ -733,7 +733,7 @@ impl Replica {
     }
 
     fn went_solo(&mut self, view: View) {
-        self.members.went_solo(&self.base);
+        self.membership.went_solo(&self.base);
         self.base.machine.state.view = view;
         self.snapshots.went_solo(&mut self.base);
         self.view_changed();
@@ -775,13 +775,13 @@ impl Replica {
     /// breaks. [`Action::Contacts`] reports changes.
     #[must_use]
     pub fn contacts(&self) -> Vec<Contact> {
-        self.members.contacts(&self.base)
+        self.membership.contacts(&self.base)
     }
 
     /// Returns the hello for a connection of that purpose.
     #[must_use]
     pub fn hello(&self, purpose: Purpose) -> PeerHello {
-        Members::hello(purpose, &self.base)
+        Membership::hello(purpose, &self.base)
     }
 
     /// Answers the hello of a peer. After [`Welcome::Peer`], the server passes all messages of a
@@ -789,7 +789,7 @@ impl Replica {
     /// member in the hello as the sender.
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
         let not_ready = self.not_ready();
-        self.members.answer_peer_hello(hello, not_ready, &mut self.base)
+        self.membership.answer_peer_hello(hello, not_ready, &mut self.base)
     }
 
     /// Answers the hello of a client.

@@ -50,7 +50,7 @@ pub(super) struct OpenRequest {
 /// The progress of a request.
 pub(super) enum RequestProgress {
     /// Tell the operator.
-    Report(AdminResponse),
+    Respond(AdminResponse),
     /// The leader must carry out the request.
     AskLeader,
 }
@@ -124,7 +124,7 @@ impl OpenRequest {
                 }
             }
         };
-        RequestProgress::Report(response)
+        RequestProgress::Respond(response)
     }
 
     fn check_join(

@@ -158,9 +158,9 @@ impl World {
             2 * view.voters().filter(|voter| has(voter.id)).count() > voters
         };
         let (now, earlier) = &before.views;
-        let safe = now.iter().chain(earlier).any(is_persisted) || now.is_none();
+        let is_durable = now.iter().chain(earlier).any(is_persisted) || now.is_none();
         let last = || self.nodes.iter().map(|node| node.disk.last()).collect::<Vec<_>>();
-        assert!(safe, "node {node} answers at {applied}, but the disks end at {:?}", last());
+        assert!(is_durable, "node {node} answers at {applied}, but the disks end at {:?}", last());
         self.record("answered after a majority persisted");
     }
 }

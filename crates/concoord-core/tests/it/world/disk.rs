@@ -323,11 +323,11 @@ impl Disk {
         let newest = self.segments.iter().rev().find_map(has_begun)?;
         let number = *self.segments.keys().nth(random.below(self.segments.len() as u64) as usize)?;
         let segment = self.segments.get_mut(&number)?;
-        let safe = if number == newest { segment.last } else { segment.end };
-        if number > newest || safe <= BLOCK && number == newest {
+        let persisted = if number == newest { segment.last } else { segment.end };
+        if number > newest || persisted <= BLOCK && number == newest {
             return None;
         }
-        let (at, bit) = (random.below(safe as u64) as usize, 1 << random.below(8));
+        let (at, bit) = (random.below(persisted as u64) as usize, 1 << random.below(8));
         segment.bytes[at] ^= bit;
         Some((number, at, bit))
     }
