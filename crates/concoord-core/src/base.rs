@@ -19,7 +19,8 @@ use self::clock::Clock;
 pub(crate) use self::liveness::Liveness;
 use crate::call::ConnectionId;
 use crate::entry::Times;
-use crate::events::{Action, Config};
+use crate::error::FatalError;
+use crate::events::{Action, Config, StopReason};
 use crate::protocol::{Answer, HealthProblem, PeerMessage};
 use crate::raft::{Consensus, Random, Timing};
 use crate::readiness::MissingVoters;
@@ -271,7 +272,7 @@ impl Base {
         self.actions.push(Action::Answer(connection, answer));
     }
 
-    pub(crate) fn stop(&mut self, reason: Result<String, String>) {
+    pub(crate) fn stop(&mut self, reason: Result<StopReason, FatalError>) {
         self.phase = Phase::Stopped;
         self.actions.push(Action::Stop(reason));
     }

@@ -1,5 +1,6 @@
 //! Events, actions and configuration: the interface between a replica and the server.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use bytes::Bytes;
 
 use crate::call::{ConnectionId, Origin};
 use crate::durable::{Persist, Snapshot};
+use crate::error::{ExternalError, FatalError};
 use crate::fingerprint::Fingerprint;
 use crate::protocol::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
 use crate::snapshot::SnapshotMetadata;
@@ -89,22 +91,22 @@ pub enum Event {
     Done(Vec<StepProgress>, Option<u64>),
     /// No worker can be started in place of a crashed one, with the reason; `Ok` once one runs
     /// again.
-    WorkerAvailable(Result<(), String>),
+    WorkerAvailable(Result<(), ExternalError>),
     /// The call with this number has crashed the worker twice, or did not return in time twice.
     CallCrashed(u64),
     /// The snapshot of the hosted objects that was requested with this number, or the reason why
     /// there is none.
-    Snapshot(u64, Result<Bytes, String>),
+    Snapshot(u64, Result<Bytes, ExternalError>),
     /// The hosted objects contain sets. So a snapshot is useful only at a
     /// [checkpoint](crate::entry::Command::Checkpoint). The number is that of the requested snapshot,
     /// if there was a request.
     SetsFound(u64),
     /// The worker has restored a snapshot, or failed to.
-    Restored(Result<(), String>),
+    Restored(Result<(), ExternalError>),
     /// All data up to this [`Persist::number`] is persisted.
     Persisted(u64),
     /// The snapshot of [`Action::Save`] at this index is persisted, or the reason why it can't be.
-    Saved(u64, Result<(), String>),
+    Saved(u64, Result<(), ExternalError>),
     /// The replica must stop. It leaves the cluster first, and then returns [`Action::Stop`].
     Leave,
 }
@@ -156,9 +158,32 @@ pub enum Action {
     /// Start this replica again with a new id, so that it joins through these addresses. Its state
     /// is useless. Close all connections of clients. The text is the reason, for operators.
     Restart(Vec<SocketAddr>, String),
-    /// Stop the process. The text is the reason, for operators: `Ok` if the replica was asked to
-    /// stop, `Err` if it can't continue.
-    Stop(Result<String, String>),
+    /// Stop the process: `Ok` if the replica was asked to stop, `Err` if it can't continue.
+    Stop(Result<StopReason, FatalError>),
+}
+
+/// Why a replica stops without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// It was asked to stop, and had no cluster to leave.
+    Stopped,
+    /// It was asked to stop, and has left its cluster.
+    Left,
+    /// An operator has removed it.
+    Dismissed,
+}
+
+impl fmt::Display for StopReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stopped => "stopped",
+            Self::Left => "left the cluster",
+            Self::Dismissed => {
+                "an operator removed this replica from its cluster; started again with -b, it \
+                 joins as a new one"
+            }
+        })
+    }
 }
 
 /// A request to the worker. [`ToWorker`](crate::protocol::ToWorker) describes the requests of the same

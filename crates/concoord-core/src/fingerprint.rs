@@ -43,22 +43,13 @@ impl Fingerprint {
     ///
     /// `here` and `there` describe the two sides, as in "on 10.0.0.1:14000".
     #[must_use]
-    pub fn difference(&self, here: &str, other: &Self, there: &str) -> Option<String> {
-        let names: BTreeSet<&String> = self.0.keys().chain(other.0.keys()).collect();
-        let mut differing =
-            names.into_iter().filter(|name| self.0.get(*name) != other.0.get(*name));
-        let mut named = Vec::new();
-        for name in differing.by_ref().take(NAMED_MAX) {
-            let own = self.version(name);
-            let others = other.version(name);
-            named.push(format!("{}: {others} {there}, {own} {here}", shortened(name)));
-        }
-        let text = named.join("; ");
-        match differing.count() {
-            0 if named.is_empty() => None,
-            0 => Some(text),
-            more => Some(format!("{text}; and {more} more")),
-        }
+    pub fn difference<'a>(
+        &'a self,
+        here: &'a str,
+        other: &'a Self,
+        there: &'a str,
+    ) -> Option<CodeDifference<'a>> {
+        (self != other).then_some(CodeDifference { own: self, here, other, there })
     }
 
     fn version(&self, name: &str) -> String {
@@ -70,6 +61,34 @@ impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = self.0.iter().map(|(name, version)| format!("{name} {version}"));
         f.write_str(&parts.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// Two fingerprints that differ. Its text names the first files and packages that do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CodeDifference<'a> {
+    own: &'a Fingerprint,
+    here: &'a str,
+    other: &'a Fingerprint,
+    there: &'a str,
+}
+
+impl fmt::Display for CodeDifference<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { own, here, other, there } = self;
+        let names: BTreeSet<&String> = own.0.keys().chain(other.0.keys()).collect();
+        let mut differing = names.into_iter().filter(|name| own.0.get(*name) != other.0.get(*name));
+        let mut named = Vec::new();
+        for name in differing.by_ref().take(NAMED_MAX) {
+            let ours = own.version(name);
+            let theirs = other.version(name);
+            named.push(format!("{}: {theirs} {there}, {ours} {here}", shortened(name)));
+        }
+        let more = differing.count();
+        if more > 0 {
+            named.push(format!("and {more} more"));
+        }
+        f.write_str(&named.join("; "))
     }
 }
 
@@ -91,16 +110,17 @@ mod tests {
         let one = of(&[("Python", "3.11"), ("rules.py", "sha256 9f3c"), ("six", "1.16.0")]);
         let other = of(&[("Python", "3.11"), ("rules.py", "sha256 12ab")]);
         let text = "rules.py: sha256 12ab on B, sha256 9f3c on A; six: absent on B, 1.16.0 on A";
-        assert_eq!(one.difference("on A", &other, "on B").as_deref(), Some(text));
+        assert_eq!(one.difference("on A", &other, "on B").unwrap().to_string(), text);
         let text = "rules.py: sha256 9f3c on A, sha256 12ab on B; six: 1.16.0 on A, absent on B";
-        assert_eq!(other.difference("on B", &one, "on A").as_deref(), Some(text));
+        assert_eq!(other.difference("on B", &one, "on A").unwrap().to_string(), text);
         assert_eq!(one.difference("on A", &one.clone(), "on B"), None);
     }
 
     #[test]
     fn difference_names_three_parts_and_counts_the_others() {
         let names = ["a", "b", "c", "d", "e"].map(|name| (name, "1"));
-        let text = of(&names).difference("here", &Fingerprint::default(), "there").unwrap();
+        let text =
+            of(&names).difference("here", &Fingerprint::default(), "there").unwrap().to_string();
         assert_eq!(
             text,
             "a: absent there, 1 here; b: absent there, 1 here; c: absent there, 1 here; and 2 more"

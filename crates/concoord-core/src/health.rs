@@ -24,6 +24,7 @@ use self::divergence::Divergence;
 use self::worker_lag::WorkerLag;
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::CallId;
+use crate::error::ExternalError;
 use crate::limits::UNFINISHED_BYTES_MAX;
 use crate::protocol::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::readiness::{NotReady, Problem};
@@ -121,8 +122,8 @@ impl Health {
 
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, base: &Base) -> Option<Problem> {
-        if let Some(difference) = self.divergence.first_difference() {
-            return Some(Problem::Diverged(difference));
+        if let Some(problem) = self.divergence.problem() {
+            return Some(problem);
         }
         if let Some(missing) = self.worker.missing() {
             return Some(Problem::NoWorker(missing.reason.clone()));
@@ -258,7 +259,7 @@ impl Health {
     }
 
     /// Records why no worker can be started, or `None` once one runs.
-    pub(crate) fn set_missing_worker(&mut self, reason: Option<String>, now: Duration) {
+    pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>, now: Duration) {
         self.worker.set_missing(reason, now);
     }
 
@@ -386,7 +387,7 @@ impl Health {
 
     /// Returns how this replica has diverged from the others, if it has.
     pub(crate) fn divergence(&self) -> Option<Problem> {
-        self.divergence.first_difference().map(Problem::Diverged)
+        self.divergence.problem()
     }
 
     /// Returns the last entry up to which all replicas are known to have given the same answers.

@@ -15,6 +15,7 @@ mod base;
 pub mod call;
 pub mod durable;
 pub mod entry;
+pub mod error;
 mod events;
 pub mod fingerprint;
 mod health;

@@ -92,7 +92,8 @@ use self::persisted_views::PersistedViews;
 use self::welcome::HelloFacts;
 use crate::base::{Base, Phase};
 use crate::call::ConnectionId;
-use crate::events::{Action, Contact};
+use crate::error::FatalError;
+use crate::events::{Action, Contact, StopReason};
 use crate::limits::MEMBERS_MAX;
 use crate::protocol::{
     AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, PeerMessage, Purpose, Welcome,
@@ -238,10 +239,7 @@ impl Membership {
                 }
                 if let Some(view_id) = view.as_ref().map(View::id) {
                     if welcome::joins_other_cluster(self.contacts.cluster(), &view_id).is_some() {
-                        let text = format!(
-                            "{address} belongs to another cluster than the other addresses of -b"
-                        );
-                        return base.stop(Err(text));
+                        return base.stop(Err(FatalError::OtherCluster(address)));
                     }
                     self.contacts.set_joined_view(view_id);
                 }
@@ -256,7 +254,7 @@ impl Membership {
             Welcome::Refused(reason)
                 if was_greeted || is_joining && base.config.bootstrap.contains(&address) =>
             {
-                base.stop(Err(format!("{address} refuses this replica: {reason}")));
+                base.stop(Err(FatalError::Refused(address, reason.into())));
             }
             Welcome::Refused(reason) => {
                 if self.contacts.logs_problem(address, PeerProblem::Refuses, &reason, base.now()) {
@@ -540,13 +538,11 @@ impl Membership {
             report(connection, AdminResponse::Done(format!("{name} is removed")), base);
         }
         if base.phase == (Phase::Leaving { rejoin: None }) {
-            return base.stop(Ok("left the cluster".into()));
+            return base.stop(Ok(StopReason::Left));
         }
         if view.dismissed.contains(&me) {
-            let reason = "an operator removed this replica from its cluster; started again with \
-                          -b, it joins as a new one";
-            base.note(Level::WARN, reason);
-            return base.stop(Ok(reason.into()));
+            base.note(Level::WARN, StopReason::Dismissed.to_string());
+            return base.stop(Ok(StopReason::Dismissed));
         }
         let mut reason = match base.phase {
             Phase::Leaving { rejoin: Some(reason) } => reason.to_string(),
@@ -685,7 +681,7 @@ impl Membership {
         }
         match self.changes.objection(request, base) {
             // The other replica tells its operator.
-            Some(reason) => base.send(from, PeerMessage::AdminRefused(request, reason)),
+            Some(reason) => base.send(from, PeerMessage::AdminRefused(request, reason.to_string())),
             None => {
                 base.consensus.followers_wait();
                 self.changes.request(request, base.now());
@@ -715,7 +711,7 @@ fn report(connection: ConnectionId, response: AdminResponse, base: &mut Base) {
 fn ask_leader(open: &mut OpenRequest, changes: &mut Changes, base: &mut Base) -> AdminResponse {
     if base.is_established_serving_leader() {
         if let Some(reason) = changes.objection(open.request, base) {
-            return AdminResponse::Refused(reason);
+            return AdminResponse::Refused(reason.to_string());
         }
         open.may_take_effect = true;
         changes.request(open.request, base.now());

@@ -14,6 +14,7 @@ pub use self::bound_call::BoundCall;
 pub(crate) use self::bound_call::Seconds;
 pub(crate) use self::stubs::read_classes;
 use crate::call::{CallId, Caller, SessionId};
+use crate::error::RestoreError;
 use crate::value::{Arguments, Exception, Value};
 
 /// The position and the time of a step of the state machine. They are equal on all replicas.
@@ -256,8 +257,8 @@ pub trait Restore {
     /// Replaces the state by one that [`Restore::snapshot`] has encoded.
     ///
     /// # Errors
-    /// A description of the error if the bytes are invalid. The object is then unchanged.
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
+    /// If the bytes are invalid. The object is then unchanged.
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 }
 
 impl<T: Serialize + DeserializeOwned> Restore for T {
@@ -265,9 +266,8 @@ impl<T: Serialize + DeserializeOwned> Restore for T {
         postcard::to_stdvec(self).expect("encoding into memory can't fail")
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let state = postcard::from_bytes(snapshot);
-        *self = state.map_err(|error| format!("the state can't be read: {error}"))?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        *self = postcard::from_bytes(snapshot).map_err(RestoreError::InvalidObject)?;
         Ok(())
     }
 }
@@ -353,13 +353,9 @@ impl Method {
         class: &str,
         arguments: &'a Arguments,
     ) -> Result<Vec<Option<&'a Value>>, Exception> {
-        self.try_bind(arguments).map_err(|flaw| {
+        let type_error = |flaw: String| {
             Exception::builtin("TypeError", format!("{class}.{}() {flaw}", self.name))
-        })
-    }
-
-    /// Binds arguments as [`Method::bind`], or returns the end of Python's message.
-    fn try_bind<'a>(&self, arguments: &'a Arguments) -> Result<Vec<Option<&'a Value>>, String> {
+        };
         let most = self.parameters.len();
         let given = arguments.positional.len();
         if given > most {
@@ -372,10 +368,10 @@ impl Method {
                 format!("from {} to {}", required + 1, most + 1)
             };
             let plural = if most == 0 { "" } else { "s" };
-            return Err(format!(
+            return Err(type_error(format!(
                 "takes {takes} positional argument{plural} but {} were given",
                 given + 1
-            ));
+            )));
         }
         // Positional arguments fill the first parameters, keyword arguments any others.
         let mut bound: Vec<Option<&Value>> = arguments.positional.iter().map(Some).collect();
@@ -383,8 +379,12 @@ impl Method {
         for (name, value) in &arguments.keyword {
             let known = self.parameters.iter().position(|parameter| parameter.name == *name);
             match known.and_then(|at| bound.get_mut(at)) {
-                None => return Err(format!("got an unexpected keyword argument '{name}'")),
-                Some(Some(_)) => return Err(format!("got multiple values for argument '{name}'")),
+                None => {
+                    return Err(type_error(format!("got an unexpected keyword argument '{name}'")));
+                }
+                Some(Some(_)) => {
+                    return Err(type_error(format!("got multiple values for argument '{name}'")));
+                }
                 Some(free) => *free = Some(value),
             }
         }
@@ -395,12 +395,12 @@ impl Method {
             .collect();
         match missing.as_slice() {
             [] => Ok(bound),
-            [one] => Err(format!("missing 1 required positional argument: '{one}'")),
-            [first @ .., last] => Err(format!(
+            [one] => Err(type_error(format!("missing 1 required positional argument: '{one}'"))),
+            [first @ .., last] => Err(type_error(format!(
                 "missing {} required positional arguments: '{}' and '{last}'",
                 missing.len(),
                 first.join("', '")
-            )),
+            ))),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::error::ExternalError;
 use crate::protocol::HealthProblem;
 
 /// Why a replica answers no calls now. [`Health`](crate::health::Health) finds out. Other components
@@ -62,7 +63,7 @@ pub(crate) enum Problem {
     /// of a.B.c`, or is empty.
     Diverged(String),
     /// No worker can be started, for this reason.
-    NoWorker(String),
+    NoWorker(ExternalError),
     /// The disk has not confirmed a write for this time.
     SlowDisk(Duration),
     /// The worker has had the same work for this time.
@@ -147,7 +148,7 @@ impl fmt::Display for LeadingWitness {
     }
 }
 
-fn list(addresses: &[SocketAddr]) -> String {
+pub(crate) fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

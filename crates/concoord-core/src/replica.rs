@@ -31,7 +31,8 @@ use crate::base::{Base, Phase, RejoinReason};
 use crate::call::ConnectionId;
 use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
-pub use crate::events::{Action, Config, Contact, Event, WorkerAction};
+use crate::error::{FatalError, RestoreError};
+pub use crate::events::{Action, Config, Contact, Event, StopReason, WorkerAction};
 use crate::health::{Health, Remedy};
 use crate::membership::{Membership, Solo};
 use crate::protocol::{
@@ -87,8 +88,12 @@ impl Replica {
     /// Creates a durable replica after a restart, from the data that it has persisted.
     ///
     /// # Errors
-    /// If the data is not valid; the text is for operators.
-    pub fn recover(config: Config, hosting: Hosting, recovered: Recovered) -> Result<Self, String> {
+    /// If the data is not valid.
+    pub fn recover(
+        config: Config,
+        hosting: Hosting,
+        recovered: Recovered,
+    ) -> Result<Self, FatalError> {
         let mut this = Self::new(config, hosting);
         this.snapshots.recovered(&recovered.records, recovered.snapshot.size());
         let (recovery, snapshot) = Recovery::new(recovered)?;
@@ -108,9 +113,7 @@ impl Replica {
         let base = &mut this.base;
         let view = &base.machine.state.view;
         if view.voters().next().is_none() {
-            return Err("the persisted view contains no voter: `concoord rebuild` sets the data \
-                        folder aside"
-                .into());
+            return Err(FatalError::NoVoter);
         }
         let seed = Random(base.config.seed).next();
         base.consensus = Consensus::recover(recovery, view, base.id(), base.timing(), seed);
@@ -131,7 +134,7 @@ impl Replica {
     /// Starts a cluster whose only member is this replica.
     fn bootstrap(&mut self) {
         if self.base.is_witness() {
-            self.base.stop(Err("a witness starts no cluster: name a replica to join".into()));
+            self.base.stop(Err(FatalError::WitnessWithoutCluster));
             return;
         }
         // Index and term after which the log starts.
@@ -140,8 +143,8 @@ impl Replica {
         // Start from a backup: keep its objects and sessions, but not its members.
         if let Some(backup) = self.base.config.restore.take() {
             let own = self.base.view().clone();
-            if let Err(reason) = self.restore(&backup) {
-                self.base.stop(Err(reason));
+            if let Err(error) = self.restore(&backup) {
+                self.base.stop(Err(error.into()));
                 return;
             }
             let view = &mut self.base.machine.state.view;
@@ -226,7 +229,7 @@ impl Replica {
             Event::SetsFound(number) => self.snapshots.handle_sets_found(number, &mut self.base),
             Event::Restored(Ok(())) => self.health.end_restore(),
             Event::Restored(Err(reason)) => {
-                self.base.stop(Err(format!("the object can't be restored: {reason}")));
+                self.base.stop(Err(FatalError::WorkerRestore(reason)));
             }
             Event::Persisted(number) => {
                 let solo = self.base.consensus.persisted(number);
@@ -427,7 +430,7 @@ impl Replica {
             self.base.phase = Phase::Leaving { rejoin: None };
             self.membership.request_leave(&mut self.base);
         } else {
-            self.base.stop(Ok("stopped".into()));
+            self.base.stop(Ok(StopReason::Stopped));
         }
     }
 
@@ -558,8 +561,8 @@ impl Replica {
     /// Applies a committed part of the log.
     ///
     /// # Errors
-    /// If this replica can't apply it, and so must stop. The text is for operators.
-    fn apply(&mut self, committed: Committed) -> Result<(), String> {
+    /// If this replica can't apply it, and so must stop.
+    fn apply(&mut self, committed: Committed) -> Result<(), FatalError> {
         match committed {
             // The first entry of a leader has no commands, and a witness has no objects to apply
             // them to.
@@ -581,9 +584,9 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_entry(&mut self, (index, term): (u64, u64), data: &[u8]) -> Result<(), String> {
+    fn apply_entry(&mut self, (index, term): (u64, u64), data: &[u8]) -> Result<(), FatalError> {
         let (times, commands) =
-            unpack(data).map_err(|error| format!("entry {index} can't be decoded: {error}"))?;
+            unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
         let me = self.base.id();
         let now = self.base.now();
         let Self { requests, base: Base { machine, actions, .. }, .. } = self;
@@ -624,14 +627,14 @@ impl Replica {
     }
 
     /// Replaces the state of this replica by the snapshot.
-    fn restore(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+    fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         let Self { base, snapshots, health, .. } = self;
         if base.is_witness() {
             return snapshots.installed_by_witness(snapshot, base);
         }
         // Only witnesses get snapshots without an object, except for the initial state.
         if snapshot.object.is_none() && snapshot.index > GENESIS {
-            return Err("the snapshot has no object: it belongs to a witness".into());
+            return Err(RestoreError::MembershipOnly);
         }
         if let Some(object) = base.machine.restore(snapshot)? {
             base.actions.push(Action::Worker(WorkerAction::Restore(object)));

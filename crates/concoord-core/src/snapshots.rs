@@ -45,6 +45,7 @@ use crate::base::Base;
 use crate::call::ConnectionId;
 use crate::durable::{Persist, Record, Snapshot};
 use crate::entry::Command;
+use crate::error::{ExternalError, RestoreError};
 use crate::events::{Action, WorkerAction};
 use crate::limits::CHECKPOINT_LOG_BYTES;
 use crate::protocol::Answer;
@@ -186,7 +187,7 @@ impl Snapshots {
         &mut self,
         snapshot: &Snapshot,
         base: &mut Base,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         self.witness_log.restore(snapshot, base)
     }
 
@@ -269,7 +270,7 @@ impl Snapshots {
     pub(crate) fn handle_worker_snapshot(
         &mut self,
         number: u64,
-        result: Result<Bytes, String>,
+        result: Result<Bytes, ExternalError>,
         base: &mut Base,
     ) {
         // The capture may have been discarded, and another one begun since.
@@ -311,7 +312,12 @@ impl Snapshots {
     }
 
     /// The disk has the snapshot at that index, or can't store it.
-    pub(crate) fn handle_saved(&mut self, index: u64, result: Result<(), String>, base: &mut Base) {
+    pub(crate) fn handle_saved(
+        &mut self,
+        index: u64,
+        result: Result<(), ExternalError>,
+        base: &mut Base,
+    ) {
         let schedule = &mut self.schedule;
         let snapshot_bytes = base.config.snapshot_bytes;
         schedule.is_saving = false;

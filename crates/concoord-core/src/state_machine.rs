@@ -32,6 +32,7 @@ pub(crate) use self::state::{CapturedState, State};
 use crate::call::{Call, CallId, ConnectionId, ObjectName, Outcome, Refusal, SessionId};
 use crate::durable::Snapshot;
 use crate::entry::{Command, Times};
+use crate::error::RestoreError;
 use crate::object::{Interface, Object, Step};
 use crate::objects;
 use crate::protocol::{CANCEL, HostedCall, LOST, REMOVE, STEPS, StepProgress, WAKE};
@@ -485,7 +486,7 @@ impl Machine {
     }
 
     /// Replaces the state by a snapshot. Returns the state that the worker must restore.
-    pub(crate) fn restore(&mut self, snapshot: &Snapshot) -> Result<Option<Bytes>, String> {
+    pub(crate) fn restore(&mut self, snapshot: &Snapshot) -> Result<Option<Bytes>, RestoreError> {
         let (state, built_ins) = State::decode(&snapshot.state)?;
         self.built_ins
             .restore(built_ins, |id| state.directory.name(id).map(|name| name.class.as_str()))?;

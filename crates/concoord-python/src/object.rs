@@ -105,7 +105,7 @@ impl State {
         let index = number(index).ok_or_else(wrong)?;
         let timers = timers.into_iter().map(|(timer, at)| Some((number(timer)?, number(at)?)));
         let timers = timers.collect::<Option<_>>().ok_or_else(wrong)?;
-        self.object.restore(&object)?;
+        self.object.restore(&object).map_err(|error| error.to_string())?;
         (self.index, self.timers) = (index, timers);
         Ok(())
     }

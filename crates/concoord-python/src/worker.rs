@@ -195,7 +195,7 @@ impl<'py> Service<'py> {
                         self.snapshots.push(snapshot);
                         return Ok(());
                     }
-                    Err(error) => FromWorker::Snapshot(number, Err(message_of(py, &error))),
+                    Err(error) => FromWorker::Snapshot(number, Err(message_of(py, &error).into())),
                 }
             }
             ToWorker::Checkpoint(number) => {
@@ -207,16 +207,18 @@ impl<'py> Service<'py> {
                     }
                     Err(error) => {
                         let why = message_of(py, &error);
-                        let settled = FromWorker::Checkpointed(number, Err(why.clone()));
-                        write_frame(&settled, &mut self.outgoing);
-                        FromWorker::Snapshot(number, Err(why))
+                        let failed = FromWorker::Checkpointed(number, Err(why.as_str().into()));
+                        write_frame(&failed, &mut self.outgoing);
+                        FromWorker::Snapshot(number, Err(why.into()))
                     }
                 }
             }
             ToWorker::Restore => {
                 let pipe = self.pipe()?;
                 let restored = self.host.call_method1("restore", (pipe.as_raw_fd(),));
-                FromWorker::Restored(restored.map(drop).map_err(|error| message_of(py, &error)))
+                FromWorker::Restored(
+                    restored.map(drop).map_err(|error| message_of(py, &error).into()),
+                )
             }
         };
         write_frame(&answer, &mut self.outgoing);
@@ -448,7 +450,7 @@ impl<'py> Service<'py> {
             let whole = self.host.call_method1("reap", (snapshot.process,))?.extract::<bool>()?;
             let written = match snapshot.status.split_first() {
                 Some((0, [has_sets, bytes @ ..])) if whole => Ok(written(bytes, *has_sets != 0)),
-                Some((1, why)) if whole => Err(String::from_utf8_lossy(why).into_owned()),
+                Some((1, why)) if whole => Err(String::from_utf8_lossy(why).into()),
                 _ => Err("the process that wrote the state died".into()),
             };
             write_frame(&FromWorker::Snapshot(snapshot.number, written), &mut self.outgoing);

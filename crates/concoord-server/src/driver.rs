@@ -362,7 +362,9 @@ impl Driver {
         maybe_abort("driver::stored");
         match event {
             StorageEvent::Persisted(number) => self.inbox.post(Event::Persisted(number)),
-            StorageEvent::Saved(index, result) => self.inbox.post(Event::Saved(index, result)),
+            StorageEvent::Saved(index, result) => {
+                self.inbox.post(Event::Saved(index, result.map_err(Into::into)));
+            }
             StorageEvent::Full(reason) => {
                 tracing::error!("{reason}; this replica confirms no entries until there is space");
             }
@@ -440,7 +442,8 @@ impl Driver {
             Action::Drain(connection) => self.clients.drain(connection),
             Action::Disconnect(connection) => self.clients.disconnect(connection),
             Action::Restart(bootstrap, reason) => return Some(End::Restart(bootstrap, reason)),
-            Action::Stop(reason) => return Some(End::Stop(reason)),
+            Action::Stop(Ok(reason)) => return Some(End::Stop(Ok(reason.to_string()))),
+            Action::Stop(Err(error)) => return Some(End::Stop(Err(error.to_string()))),
         }
         None
     }
@@ -460,7 +463,8 @@ fn create_replica(
 ) -> Result<Replica, RunError> {
     if let Some(recovered) = recovered {
         maybe_abort("driver::recover");
-        return Replica::recover(config, hosting, recovered).map_err(RunError::Stopped);
+        return Replica::recover(config, hosting, recovered)
+            .map_err(|error| RunError::Stopped(error.to_string()));
     }
     let replica = Replica::new(config, hosting);
     Ok(if joining { replica.joining() } else { replica })

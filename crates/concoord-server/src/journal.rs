@@ -376,7 +376,7 @@ impl Journal {
         self.limit_factor = self.limit_factor.saturating_mul(2);
         self.requests.remove_snapshot(number);
         if number < OWN_SNAPSHOTS {
-            return Some(Event::Snapshot(number, Err(reason)));
+            return Some(Event::Snapshot(number, Err(reason.into())));
         }
         tracing::warn!("the object's state can't be saved: {reason}");
         None

@@ -181,7 +181,7 @@ impl Host {
             let answer = match next(reader).await {
                 // The state itself comes through a pipe, and may still be on its way.
                 Ok(FromWorker::Snapshot(number, written)) => {
-                    self.receive_state(number, written, states);
+                    self.receive_state(number, written.map_err(|error| error.to_string()), states);
                     continue;
                 }
                 Ok(answer) => answer,
@@ -270,7 +270,7 @@ impl Host {
                 }
                 Err(reason) => {
                     has_failed = true;
-                    self.deliver(Some(Event::WorkerAvailable(Err(reason))));
+                    self.deliver(Some(Event::WorkerAvailable(Err(reason.into()))));
                 }
             }
         }

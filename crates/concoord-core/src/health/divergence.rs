@@ -45,9 +45,9 @@ impl Divergence {
         self.check.is_searching()
     }
 
-    /// Returns the first difference, once it is known, if this replica has diverged.
-    pub(super) fn first_difference(&self) -> Option<String> {
-        self.has_diverged().then(|| self.first_difference.clone())
+    /// Returns the problem if this replica has diverged.
+    pub(super) fn problem(&self) -> Option<Problem> {
+        self.has_diverged().then(|| Problem::Diverged(self.first_difference.clone()))
     }
 
     /// At each tick: asks other replicas for their digests, or answers the leader.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::Base;
+use crate::error::ExternalError;
 use crate::view::ReplicaId;
 
 #[derive(Default)]
@@ -21,7 +22,7 @@ pub(super) struct WorkerLag {
 
 /// No worker can be started.
 pub(super) struct MissingWorker {
-    pub(super) reason: String,
+    pub(super) reason: ExternalError,
     pub(super) since: Duration,
     /// Whether only another state helps: no worker can reach the present one.
     pub(super) is_unrecoverable: bool,
@@ -56,7 +57,7 @@ impl WorkerLag {
     }
 
     /// Records why no worker can be started, or `None` once one runs.
-    pub(super) fn set_missing(&mut self, reason: Option<String>, now: Duration) {
+    pub(super) fn set_missing(&mut self, reason: Option<ExternalError>, now: Duration) {
         let since = self.missing.as_ref().map_or(now, |missing| missing.since);
         self.missing =
             reason.map(|reason| MissingWorker { reason, since, is_unrecoverable: false });
@@ -73,7 +74,7 @@ impl WorkerLag {
     }
 
     /// No worker can be started until the replica gets another state.
-    pub(super) fn set_unrecoverable(&mut self, reason: String, now: Duration) {
+    pub(super) fn set_unrecoverable(&mut self, reason: ExternalError, now: Duration) {
         self.missing = Some(MissingWorker { reason, since: now, is_unrecoverable: true });
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::Base;
 use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
 use crate::protocol::{AdminRequest, HealthProblem, MemberSelector};
+use crate::readiness::list;
 use crate::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
 
 /// How fast a learner must catch up with the log to be promoted.
@@ -37,6 +38,27 @@ struct JoinRequest {
     last_request: Duration,
     /// Whether this leader has reached the replica at the address that it states.
     is_reached: bool,
+}
+
+/// Why the leader can't carry out the request of an operator.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Objection {
+    #[error("no request for a leader")]
+    NotForLeader,
+    #[error("{0} does not answer")]
+    Silent(SocketAddr),
+    #[error("{0} can't start a worker for the object: see its log")]
+    NoWorker(SocketAddr),
+    #[error("{address} is {behind} entries behind: try again when it has caught up")]
+    Lagging { address: SocketAddr, behind: u64 },
+    #[error("it is the only voter with objects: stop it to end the cluster")]
+    OnlyVoter,
+    #[error(
+        "without it there would be no quorum: of the other {others} voters {needed} must answer, \
+         and {} do not",
+        list(.silent)
+    )]
+    NoQuorum { others: usize, needed: usize, silent: Vec<SocketAddr> },
 }
 
 impl Changes {
@@ -273,38 +295,36 @@ impl Changes {
 
     /// Returns the reason why this leader can't carry out the request of an operator; `None` if it
     /// can.
-    pub(super) fn objection(&self, request: AdminRequest, base: &Base) -> Option<String> {
+    pub(super) fn objection(&self, request: AdminRequest, base: &Base) -> Option<Objection> {
         match request {
             AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(id, base),
             AdminRequest::Promote(MemberSelector::Id(id)) => self.objection_to_promotion(id, base),
             AdminRequest::Add(_)
             | AdminRequest::Remove(_)
             | AdminRequest::Promote(_)
-            | AdminRequest::ForceSolo => Some("no request for a leader".into()),
+            | AdminRequest::ForceSolo => Some(Objection::NotForLeader),
         }
     }
 
-    fn objection_to_promotion(&self, id: ReplicaId, base: &Base) -> Option<String> {
+    fn objection_to_promotion(&self, id: ReplicaId, base: &Base) -> Option<Objection> {
         let address = base.view().member(id)?.address;
         if !heard_recently(id, base) {
-            return Some(format!("{address} does not answer"));
+            return Some(Objection::Silent(address));
         }
         if base.problem_of(id) == Some(HealthProblem::NoWorker) {
-            return Some(format!("{address} can't start a worker for the object: see its log"));
+            return Some(Objection::NoWorker(address));
         }
-        self.lag(id, base).map(|behind| {
-            format!("{address} is {behind} entries behind: try again when it has caught up")
-        })
+        self.lag(id, base).map(|behind| Objection::Lagging { address, behind })
     }
 }
 
-fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<String> {
+fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
     let view = base.view();
     if view.role(id) != Some(Role::Voter) {
         return None;
     }
     if view.voters_with_objects().all(|member| member.id == id) {
-        return Some("it is the only voter with objects: stop it to end the cluster".into());
+        return Some(Objection::OnlyVoter);
     }
     // The other voters must have a quorum among themselves.
     let mut others = 0;
@@ -312,18 +332,14 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<String> {
     for voter in view.voters().filter(|voter| voter.id != id) {
         others += 1;
         if !heard_recently(voter.id, base) {
-            silent.push(voter.address.to_string());
+            silent.push(voter.address);
         }
     }
     let needed = others / 2 + 1;
     if others - silent.len() >= needed {
         return None;
     }
-    Some(format!(
-        "without it there would be no quorum: of the other {others} voters {needed} must answer, \
-         and {} do not",
-        silent.join(", ")
-    ))
+    Some(Objection::NoQuorum { others, needed, silent })
 }
 
 /// Whether that member is this replica, or has sent a message recently.

@@ -18,7 +18,7 @@ use tracing::Level;
 use crate::base::{Base, Phase};
 use crate::protocol::{PeerHello, Purpose, Welcome};
 use crate::readiness::{NotReady, text};
-use crate::view::{ReplicaId, View, ViewId};
+use crate::view::{ClusterId, ReplicaId, View, ViewId};
 
 /// What [`check_hello`] must know besides the view.
 pub(super) struct HelloFacts<'a> {
@@ -44,8 +44,8 @@ pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
 /// Decides whether to accept a peer.
 pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
     let me = &base.config.member;
-    if let Some(reason) = incompatibility(hello, base) {
-        return Welcome::Refused(reason);
+    if let Some(refusal) = refuse_other_code(hello, base) {
+        return refusal;
     }
     if hello.member.id == me.id {
         return Welcome::Refused("that is this replica itself".into());
@@ -55,7 +55,12 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
     }
     match (base.joined_view(), hello.view_id) {
         (None, Some(theirs)) if base.phase == Phase::Joining => {
-            joins_other_cluster(facts.joins, &theirs).map_or_else(|| accept(base), Welcome::Refused)
+            match joins_other_cluster(facts.joins, &theirs) {
+                Some(cluster) => {
+                    Welcome::Refused(format!("this replica is joining another cluster, {cluster}"))
+                }
+                None => accept(base),
+            }
         }
         (None, _) => Welcome::NotYet(text(facts.not_ready)),
         // The peer joins.
@@ -122,15 +127,15 @@ fn check_member(
     accept(base)
 }
 
-/// Returns why the two replicas can't host the same objects, if so.
-fn incompatibility(hello: &PeerHello, base: &Base) -> Option<String> {
+/// Returns the refusal if the two replicas can't host the same objects.
+fn refuse_other_code(hello: &PeerHello, base: &Base) -> Option<Welcome> {
     let class = &base.machine.interface().class;
     if hello.class != *class {
-        return Some(format!(
+        return Some(Welcome::Refused(format!(
             "this cluster hosts {class}, not {}: join it with `-o {class}`, or start a cluster for \
              the other class without -b",
             hello.class
-        ));
+        )));
     }
     if hello.member.witness || base.is_witness() {
         return None;
@@ -139,14 +144,13 @@ fn incompatibility(hello: &PeerHello, base: &Base) -> Option<String> {
     let here = format!("on {}", base.config.member.address);
     let there = format!("on {}", hello.member.address);
     let difference = base.config.fingerprint.difference(&here, &hello.fingerprint, &there)?;
-    Some(format!("replicas must run the same code: {difference}"))
+    Some(Welcome::Refused(format!("replicas must run the same code: {difference}")))
 }
 
-/// Returns the reason if this replica is joining a cluster that the peer does not belong to.
-pub(super) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<String> {
-    let joins =
-        joins.filter(|joins| joins.cluster != theirs.cluster || joins.is_fork_of(theirs))?;
-    Some(format!("this replica is joining another cluster, {}", joins.cluster))
+/// Returns the cluster that this replica is joining, if the peer does not belong to it.
+pub(super) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
+    let joins = joins?;
+    (joins.cluster != theirs.cluster || joins.is_fork_of(theirs)).then_some(joins.cluster)
 }
 
 /// Whether a replica with that view no longer belongs to the cluster: it was removed, or has an

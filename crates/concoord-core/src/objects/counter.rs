@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use num_bigint::BigInt;
 
 use super::interface_of;
+use crate::error::RestoreError;
 use crate::object::BoundCall;
 use crate::object::{Context, Interface, Object, Reply, Restore};
 use crate::value::{Exception, Value};
@@ -122,7 +123,7 @@ impl Restore for Counter {
         self.value.to_signed_bytes_le()
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.value = BigInt::from_signed_bytes_le(snapshot);
         Ok(())
     }

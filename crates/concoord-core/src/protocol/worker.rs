@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{CallId, ObjectName, Outcome};
+use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
 use crate::object::Interface;
 
@@ -134,11 +135,11 @@ pub enum FromWorker {
         wake_at: Option<u64>,
     },
     /// The snapshot with this number is written, or the reason why it is not.
-    Snapshot(u64, Result<Written, String>),
+    Snapshot(u64, Result<Written, ExternalError>),
     /// The snapshot is restored, or the reason why it is not.
-    Restored(Result<(), String>),
+    Restored(Result<(), ExternalError>),
     /// The checkpoint with this number is complete, or the reason why the state has not changed.
-    Checkpointed(u64, Result<(), String>),
+    Checkpointed(u64, Result<(), ExternalError>),
 }
 
 /// A snapshot that the worker has written to its pipe.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durable::{Record, RecordKind, Snapshot};
 use crate::entry::EntryText;
+use crate::error::ReplayError;
 use crate::view::{Change, ReplicaId};
 
 /// A message of the consensus library in our own encoding. So its protobuf parser never processes
@@ -334,10 +335,10 @@ pub(super) fn record_of(entry: &Entry) -> Record {
 ///
 /// # Errors
 /// If the record can't be decoded.
-pub(super) fn entry_of(record: Record) -> Result<Entry, String> {
+pub(super) fn entry_of(record: Record) -> Result<Entry, ReplayError> {
     let mut entry = if record.kind == RecordKind::Change {
         let change = postcard::from_bytes(&record.payload)
-            .map_err(|error| format!("entry {} can't be read: {error}", record.index))?;
+            .map_err(|error| ReplayError::InvalidChange(record.index, error))?;
         change_entry(&change)
     } else {
         Entry { data: record.payload, ..Entry::default() }

@@ -48,6 +48,7 @@ use super::envelope::{change_of, entry_of};
 use super::memory::MemoryLog;
 use super::{Committed, Envelope};
 use crate::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use crate::error::ReplayError;
 use crate::limits::UNPERSISTED_BYTES_MAX;
 use crate::view::{Cause, View};
 
@@ -232,8 +233,8 @@ impl Recovery {
     /// Replays the records on top of the snapshot.
     ///
     /// # Errors
-    /// If the records form no valid log; the text is for operators.
-    pub(crate) fn new(recovered: Recovered) -> Result<(Self, Snapshot), String> {
+    /// If the records form no valid log.
+    pub(crate) fn new(recovered: Recovered) -> Result<(Self, Snapshot), ReplayError> {
         let Recovered { snapshot, records } = recovered;
         check_numbers(snapshot.index, snapshot.term)?;
         let mut this = Self {
@@ -255,15 +256,12 @@ impl Recovery {
         let last = this.last_index();
         let committed = this.commit_index();
         if committed > last {
-            return Err(format!(
-                "the log ends at index {last}, but entries up to {committed} were committed: data \
-                 is missing; `concoord rebuild` sets the data folder aside"
-            ));
+            return Err(ReplayError::Truncated { last, committed });
         }
         Ok((this, snapshot))
     }
 
-    fn replay(&mut self, record: Record) -> Result<(), String> {
+    fn replay(&mut self, record: Record) -> Result<(), ReplayError> {
         check_numbers(record.index, record.term)?;
         match record.kind {
             RecordKind::Entry | RecordKind::Change => {
@@ -279,13 +277,12 @@ impl Recovery {
                 }
                 let last = self.last_index();
                 if record.index != last + 1 {
-                    let index = record.index;
-                    return Err(format!("the log lacks the entries between {last} and {index}"));
+                    return Err(ReplayError::Gap { last, next: record.index });
                 }
                 self.entries.push_back(entry_of(record)?);
             }
             RecordKind::HardState => {
-                let vote = record.payload.first_chunk().ok_or("a hard state without a vote")?;
+                let vote = record.payload.first_chunk().ok_or(ReplayError::MissingVote)?;
                 // A lower term is from before the snapshot, which was received from a leader of a
                 // later term.
                 if record.term >= self.start.1 {
@@ -296,18 +293,18 @@ impl Recovery {
             }
             RecordKind::Restored => {
                 if record.index > self.start.0 {
-                    return Err(format!(
-                        "the log continues from a snapshot at {}, but the latest one is at {}",
-                        record.index, self.start.0
-                    ));
+                    return Err(ReplayError::MissingSnapshot {
+                        needed: record.index,
+                        latest: self.start.0,
+                    });
                 }
                 // The log starts after a received snapshot.
                 self.entries.clear();
                 self.are_entries_void = false;
             }
             RecordKind::Alone => {
-                let view: View = postcard::from_bytes(&record.payload)
-                    .map_err(|error| format!("a view can't be read: {error}"))?;
+                let view: View =
+                    postcard::from_bytes(&record.payload).map_err(ReplayError::InvalidView)?;
                 if view.fork.cause == Cause::Forced {
                     // `Consensus::drop_uncommitted_changes` has deleted these entries before this
                     // record was written.
@@ -363,9 +360,9 @@ impl Recovery {
 }
 
 /// Counting on from these numbers must not overflow.
-fn check_numbers(index: u64, term: u64) -> Result<(), String> {
+fn check_numbers(index: u64, term: u64) -> Result<(), ReplayError> {
     if index.max(term) > NUMBER_MAX {
-        return Err(format!("invalid index {index} or term {term} in the log"));
+        return Err(ReplayError::InvalidPosition { index, term });
     }
     Ok(())
 }
@@ -388,7 +385,7 @@ mod tests {
         Record { kind: RecordKind::Entry, index, term, payload: Bytes::new() }
     }
 
-    fn last(snapshot: (u64, u64), records: Vec<Record>) -> Result<u64, String> {
+    fn last(snapshot: (u64, u64), records: Vec<Record>) -> Result<u64, ReplayError> {
         let (index, term) = snapshot;
         let snapshot = Snapshot { index, term, state: Bytes::new(), object: None };
         Recovery::new(Recovered { snapshot, records }).map(|(recovery, _)| recovery.last_index())

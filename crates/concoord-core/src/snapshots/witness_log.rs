@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::base::Base;
 use crate::durable::Snapshot;
+use crate::error::RestoreError;
 use crate::view::{Change, View};
 
 #[derive(Default)]
@@ -21,14 +22,16 @@ pub(super) struct WitnessLog {
 
 impl WitnessLog {
     /// Installs a membership-only snapshot.
-    pub(super) fn restore(&mut self, snapshot: &Snapshot, base: &mut Base) -> Result<(), String> {
+    pub(super) fn restore(
+        &mut self,
+        snapshot: &Snapshot,
+        base: &mut Base,
+    ) -> Result<(), RestoreError> {
         if snapshot.object.is_some() {
-            let text = "the snapshot contains objects, and a witness hosts none: start it without \
-                        --witness";
-            return Err(text.into());
+            return Err(RestoreError::ObjectsAtWitness);
         }
-        let view: View = postcard::from_bytes(&snapshot.state)
-            .map_err(|error| format!("the snapshot of a witness can't be read: {error}"))?;
+        let view: View =
+            postcard::from_bytes(&snapshot.state).map_err(RestoreError::InvalidView)?;
         base.machine.state.view = view.clone();
         self.start = Some((snapshot.index, view));
         self.changes.clear();

@@ -9,6 +9,7 @@ use super::directory::{ObjectId, Place, is_meta_read};
 use super::waits::Due;
 use super::{Effect, Machine};
 use crate::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
+use crate::error::RestoreError;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::object::{Context, INIT, Object, ObjectEffect, Reply, Step};
 use crate::objects;
@@ -81,16 +82,16 @@ impl BuiltIns {
         &mut self,
         built_ins: Vec<(ObjectId, Bytes)>,
         class: impl Fn(ObjectId) -> Option<&'a str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let mut made = BTreeMap::new();
         for (id, state) in built_ins {
             if id == ObjectId(0) {
                 let default = self.default.as_mut();
-                default.ok_or("the snapshot has another default object")?.restore(&state)?;
+                default.ok_or(RestoreError::OtherDefaultObject)?.restore(&state)?;
                 continue;
             }
-            let class = class(id).ok_or("the snapshot contains an object without a name")?;
-            let mut object = self.fresh(class).ok_or("the snapshot contains an unknown class")?;
+            let class = class(id).ok_or(RestoreError::UnnamedObject)?;
+            let mut object = self.fresh(class).ok_or(RestoreError::UnknownClass)?;
             object.restore(&state)?;
             made.insert(id, object);
         }

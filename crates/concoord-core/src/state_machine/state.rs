@@ -11,6 +11,7 @@ use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::call::{CallId, Outcome};
 use crate::durable::{Snapshot, SnapshotSummary};
+use crate::error::RestoreError;
 use crate::session::{CallStatus, Sessions};
 use crate::view::View;
 
@@ -49,7 +50,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// If this version can't decode the state.
-    pub fn summary(&self) -> Result<SnapshotSummary, String> {
+    pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
         State::decode(&self.state).map(|(state, _)| state.summary())
     }
 }
@@ -72,8 +73,8 @@ impl State {
     }
 
     /// Decodes the state and the built-in objects.
-    pub(crate) fn decode(state: &[u8]) -> Result<(Self, Vec<(ObjectId, Bytes)>), String> {
-        postcard::from_bytes(state).map_err(|error| format!("the snapshot can't be read: {error}"))
+    pub(crate) fn decode(state: &[u8]) -> Result<(Self, Vec<(ObjectId, Bytes)>), RestoreError> {
+        postcard::from_bytes(state).map_err(RestoreError::InvalidState)
     }
 
     pub(crate) fn summary(self) -> SnapshotSummary {

@@ -658,7 +658,7 @@ fn view_without_a_voter_is_refused_with_advice() {
     let payload = postcard::to_stdvec(&view).unwrap().into();
     let index = found.snapshot.index;
     found.records.push(Record { kind: RecordKind::Alone, index, term: 9, payload });
-    let refused = Replica::recover(config(true), hosting(), found).err().unwrap();
+    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains("concoord rebuild"), "{refused}");
 }
 
@@ -674,7 +674,7 @@ fn malformed_entry_is_an_error() {
     {
         found.records.push(Record { kind, index, term: 9, payload });
     }
-    let refused = Replica::recover(config(true), hosting(), found).err().unwrap();
+    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains(&format!("entry {index} can't be decoded")), "{refused}");
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock, Mutex};
 
+use concoord_core::error::RestoreError;
 use concoord_core::object::BoundCall;
 use concoord_core::object::{Context, Interface, Method, Object, Reply, Restore};
 use concoord_core::value::{Exception, Value};
@@ -43,7 +44,7 @@ impl Restore for List {
         self.0.lock().unwrap().iter().flat_map(|item| item.to_le_bytes()).collect()
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         *self.0.lock().unwrap() =
             snapshot.chunks(8).map(|item| i64::from_le_bytes(item.try_into().unwrap())).collect();
         Ok(())

@@ -2,6 +2,7 @@
 
 use concoord_core::limits::ADMIN_REQUESTS_MAX;
 use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
+use concoord_core::replica::StopReason;
 use concoord_core::view::{Cause, Role};
 use tracing::Level;
 
@@ -391,8 +392,7 @@ fn any_member_can_remove_a_member_which_does_not_return() {
             };
             assert_done(&run_admin(&mut world, asked, AdminRequest::Remove(who)));
             world.run_for(2 * SECOND);
-            let said = world.stopped(gone).expect("it stops").clone();
-            assert!(said.is_ok_and(|text| text.contains("operator")), "{}", world.dump());
+            assert_eq!(world.stopped(gone), Some(&Ok(StopReason::Dismissed)), "{}", world.dump());
             let left = (gone + 1) % 3;
             assert_eq!(world.view_of(left).unwrap().members.len(), 2);
             check_calls(&mut world);

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of the core. Each one imports only from those before it.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 25] = [
     "limits",
+    "error",
     "value",
     "call",
     "object",
@@ -111,6 +112,23 @@ fn names_of_public_types_are_unique() {
             if let Some(other) = types.insert(name.clone(), path.clone()) {
                 panic!("{name} is in {} and in {}", other.display(), path.display());
             }
+        }
+    }
+}
+
+#[test]
+fn decisions_are_not_texts() {
+    for (path, code) in sources() {
+        // Without white space, a type is found even if it takes several lines.
+        let dense = code.split_whitespace().collect::<String>().replace(",>", ">");
+        for text in ["String", "&'staticstr"] {
+            let rest = dense.replace(&format!("Map<String,{text}>"), "");
+            assert!(!rest.contains(&format!(",{text}>")), "{}: use an error type", path.display());
+        }
+        // A public field may contain an optional text as data, such as a domain name.
+        for line in code.lines().filter(|line| line.contains("Option<String>")) {
+            let is_public_field = line.trim_start().starts_with("pub ") && !line.contains("fn ");
+            assert!(is_public_field, "{}: use an enum in {line}", path.display());
         }
     }
 }

@@ -17,8 +17,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use concoord_core::call::ConnectionId;
+use concoord_core::error::FatalError;
 use concoord_core::protocol::{Answer, PeerMessage, Purpose, Request};
-use concoord_core::replica::{Action, Event, Replica};
+use concoord_core::replica::{Action, Event, Replica, StopReason};
 use concoord_core::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
@@ -81,7 +82,7 @@ struct Node {
     served: bool,
     /// Whether the replica is started with `--learner`.
     learner: bool,
-    pub(crate) stopped: Option<Result<String, String>>,
+    pub(crate) stopped: Option<Result<StopReason, FatalError>>,
 }
 
 pub(crate) struct World {

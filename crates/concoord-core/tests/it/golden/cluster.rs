@@ -355,7 +355,7 @@ impl Cluster {
             Action::NewCluster(_) => self.print(format_args!("{at} starts a cluster")),
             Action::Serving => self.print(format_args!("{at} serves clients")),
             Action::Stop(reason) => {
-                let (Ok(reason) | Err(reason)) = reason;
+                let reason = reason.map_or_else(|error| error.to_string(), |it| it.to_string());
                 self.print(format_args!("{at} stops: {reason}"));
                 self.kill(at);
             }

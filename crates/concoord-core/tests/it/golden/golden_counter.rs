@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use concoord_core::error::RestoreError;
 use concoord_core::object::BoundCall;
 use concoord_core::object::{Context, Interface, Method, Object, Reply, Restore};
 use concoord_core::value::{Exception, Value};
@@ -41,8 +42,8 @@ impl Restore for Counter {
         self.0.load(Ordering::Relaxed).to_le_bytes().into()
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let value = snapshot.try_into().map_err(|_| "eight bytes are expected".to_owned())?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        let value = snapshot.try_into().expect("a snapshot has eight bytes");
         self.0.store(i64::from_le_bytes(value), Ordering::Relaxed);
         Ok(())
     }

@@ -91,7 +91,10 @@ impl Cluster {
                 self.print(format_args!("the worker of {node} writes its state and reloads it"));
                 Event::Snapshot(number, Ok(counter.snapshot().into()))
             }
-            WorkerAction::Restore(state) => Event::Restored(counter.restore(&state)),
+            WorkerAction::Restore(state) => {
+                counter.restore(&state).unwrap();
+                Event::Restored(Ok(()))
+            }
             WorkerAction::Skip(number) => {
                 let skipped = Outcome::Refused(Refusal::ObjectCrashed);
                 Event::Done(vec![StepProgress::Ended(number, skipped)], None)

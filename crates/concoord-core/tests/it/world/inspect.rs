@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
+use concoord_core::error::FatalError;
 use concoord_core::protocol::Answer;
-use concoord_core::replica::Replica;
+use concoord_core::replica::{Replica, StopReason};
 use concoord_core::view::{ReplicaId, Role, View};
 
 use super::{Node, World};
@@ -44,7 +45,7 @@ impl World {
     }
 
     /// Why the replica stopped, if it did.
-    pub(crate) fn stopped(&self, node: usize) -> Option<&Result<String, String>> {
+    pub(crate) fn stopped(&self, node: usize) -> Option<&Result<StopReason, FatalError>> {
         self.nodes[node].stopped.as_ref()
     }
 

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use concoord_core::call::{CallId, Outcome, Refusal};
+use concoord_core::error::ExternalError;
 use concoord_core::object::{Context, Object, Reply, Restore, Step};
 use concoord_core::protocol::{HostedCall, LOST, StepProgress};
 use concoord_core::replica::{Event, WorkerAction};
@@ -72,7 +73,7 @@ impl World {
     }
 
     /// Reports that no worker can be started, with the reason, or that one runs again.
-    pub(crate) fn set_hosting(&mut self, node: usize, result: Result<(), String>) {
+    pub(crate) fn set_hosting(&mut self, node: usize, result: Result<(), ExternalError>) {
         self.pause_worker(node, result.is_err());
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::WorkerAvailable(result)));
@@ -165,9 +166,9 @@ impl World {
                 Event::Snapshot(number, Ok(list.snapshot().into()))
             }
             WorkerAction::Restore(state) => {
-                let restored = list.restore(&state);
+                list.restore(&state).unwrap();
                 slot.worker.iteration_order = order_after(0, &list);
-                Event::Restored(restored)
+                Event::Restored(Ok(()))
             }
             WorkerAction::Skip(_) => unreachable!("skips are handled when they are requested"),
         };

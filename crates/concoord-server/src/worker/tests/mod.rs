@@ -144,7 +144,10 @@ fn changed_code_is_reported_until_it_is_restored() {
             let Event::WorkerAvailable(Err(reason)) = hosted.event().await else {
                 panic!("no report")
             };
-            assert!(reason.contains("fake: 1 when this replica started, 2 now"), "{reason}");
+            assert!(
+                reason.to_string().contains("fake: 1 when this replica started, 2 now"),
+                "{reason}"
+            );
         }
         std::fs::remove_file(&changed).expect("it exists");
         while let Event::WorkerAvailable(found) = hosted.event().await {
@@ -252,7 +255,7 @@ fn saving_a_state_without_progress_fails_and_calls_continue() {
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
         let Event::Snapshot(9, Err(reason)) = hosted.event().await else { panic!("no failure") };
-        assert!(reason.contains("crashes when it saves its state"), "{reason}");
+        assert!(reason.to_string().contains("crashes when it saves its state"), "{reason}");
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(3, Ok(3))]);
     });

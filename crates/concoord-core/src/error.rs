@@ -1,0 +1,84 @@
+//! The errors of a replica. Their texts are for operators.
+
+#![expect(missing_docs, reason = "the text of each variant describes it")]
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+/// Why a replica can't start or continue.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum FatalError {
+    #[error("a witness starts no cluster: name a replica to join")]
+    WitnessWithoutCluster,
+    #[error("{0} belongs to another cluster than the other addresses of -b")]
+    OtherCluster(SocketAddr),
+    #[error("{0} refuses this replica: {1}")]
+    Refused(SocketAddr, ExternalError),
+    #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
+    NoVoter,
+    #[error("entry {0} can't be decoded: {1}")]
+    InvalidEntry(u64, postcard::Error),
+    #[error("the object can't be restored: {0}")]
+    WorkerRestore(ExternalError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error(transparent)]
+    Replay(#[from] ReplayError),
+}
+
+/// Why a snapshot, or an object in it, can't be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum RestoreError {
+    #[error("the snapshot can't be read: {0}")]
+    InvalidState(postcard::Error),
+    #[error("the state can't be read: {0}")]
+    InvalidObject(postcard::Error),
+    #[error("the snapshot of a witness can't be read: {0}")]
+    InvalidView(postcard::Error),
+    #[error("the snapshot has another default object")]
+    OtherDefaultObject,
+    #[error("the snapshot contains an object without a name")]
+    UnnamedObject,
+    #[error("the snapshot contains an unknown class")]
+    UnknownClass,
+    #[error("the snapshot has no object: it belongs to a witness")]
+    MembershipOnly,
+    #[error("the snapshot contains objects, and a witness hosts none: start it without --witness")]
+    ObjectsAtWitness,
+}
+
+/// Why the records on disk form no valid log.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum ReplayError {
+    #[error(
+        "the log ends at index {last}, but entries up to {committed} were committed: data is \
+         missing; `concoord rebuild` sets the data folder aside"
+    )]
+    Truncated { last: u64, committed: u64 },
+    #[error("the log lacks the entries between {last} and {next}")]
+    Gap { last: u64, next: u64 },
+    #[error("the log continues from a snapshot at {needed}, but the latest one is at {latest}")]
+    MissingSnapshot { needed: u64, latest: u64 },
+    #[error("a hard state without a vote")]
+    MissingVote,
+    #[error("invalid index {index} or term {term} in the log")]
+    InvalidPosition { index: u64, term: u64 },
+    #[error("entry {0} can't be read: {1}")]
+    InvalidChange(u64, postcard::Error),
+    #[error("a view can't be read: {0}")]
+    InvalidView(postcard::Error),
+}
+
+/// An error that the worker, the disk or a peer has reported. The core passes the text on, and
+/// bases no decision on it.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[error("{0}")]
+pub struct ExternalError(String);
+
+impl<T: Into<String>> From<T> for ExternalError {
+    fn from(text: T) -> Self {
+        Self(text.into())
+    }
+}
