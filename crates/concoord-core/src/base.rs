@@ -5,6 +5,7 @@
 //! [`Snapshots`](crate::snapshots), [`Health`](crate::health)) gets the base as a parameter. So it
 //! can see who leads, propose entries, and send messages. Components never see each other: the
 //! [`Replica`](crate::replica::Replica) passes on what one of them returns.
+//! `docs/decisions/0015-base.md` gives the reason for this layer.
 
 mod clock;
 mod liveness;
@@ -18,6 +19,7 @@ use tracing::Level;
 use self::clock::Clock;
 pub(crate) use self::liveness::Liveness;
 use crate::call::ConnectionId;
+use crate::durable::Snapshot;
 use crate::entry::Times;
 use crate::error::FatalError;
 use crate::events::{Action, Config, StopReason};
@@ -70,8 +72,8 @@ impl fmt::Display for RejoinReason {
 }
 
 pub(crate) struct Base {
-    pub(crate) config: Config,
-    pub(crate) phase: Phase,
+    config: Config,
+    phase: Phase,
     pub(crate) clock: Clock,
     pub(crate) consensus: Consensus,
     pub(crate) machine: Machine,
@@ -105,6 +107,24 @@ impl Base {
             actions: Vec::new(),
             config,
         }
+    }
+
+    pub(crate) const fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Takes the backup that a new cluster starts from.
+    pub(crate) const fn take_backup(&mut self) -> Option<Snapshot> {
+        self.config.restore.take()
+    }
+
+    pub(crate) const fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// Only the replica calls this. Components may call [`Base::stop`] and [`Base::restart`].
+    pub(crate) const fn set_phase(&mut self, phase: Phase) {
+        self.phase = phase;
     }
 
     /// Returns the id of this replica.

@@ -25,6 +25,7 @@ use self::worker_lag::WorkerLag;
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::CallId;
 use crate::error::ExternalError;
+use crate::events::Action;
 use crate::limits::UNFINISHED_BYTES_MAX;
 use crate::protocol::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::readiness::{NotReady, Problem};
@@ -47,6 +48,8 @@ pub(crate) struct Health {
     crashes: Crashes,
     divergence: Divergence,
     rate: CallRate,
+    /// Whether [`Action::Serving`] was returned.
+    has_reported_serving: bool,
 }
 
 /// Work that is done in order: the number of the first unfinished item, and since when it is the
@@ -120,6 +123,17 @@ impl Health {
         self.divergence.set_members(view, base);
     }
 
+    /// Tells the server when this replica is ready for the first time.
+    pub(crate) fn report_serving(&mut self, base: &mut Base) {
+        if !self.has_reported_serving
+            && base.phase() == Phase::Joined
+            && self.not_ready(base).is_none()
+        {
+            self.has_reported_serving = true;
+            base.actions.push(Action::Serving);
+        }
+    }
+
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, base: &Base) -> Option<Problem> {
         if let Some(problem) = self.divergence.problem() {
@@ -130,7 +144,7 @@ impl Health {
         }
         if let Backlog(Some((_, since))) = self.unpersisted {
             let taken = base.now() - since;
-            if taken > base.config.disk_timeout {
+            if taken > base.config().disk_timeout {
                 return Some(Problem::SlowDisk(taken));
             }
         }
@@ -159,7 +173,7 @@ impl Health {
         if !self.has_diverged() {
             base.note(Level::WARN, problem.to_string());
         }
-        let leads = base.is_serving_leader() && base.phase == Phase::Joined;
+        let leads = base.is_serving_leader() && base.phase() == Phase::Joined;
         (leads && has_healthier_voter(problem.kind(), base)).then_some(problem)
     }
 
@@ -177,13 +191,13 @@ impl Health {
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(crate) fn not_ready(&self, base: &Base) -> Option<NotReady> {
-        match base.phase {
+        match base.phase() {
             Phase::AwaitingGreeting { .. } => return Some(NotReady::Starting),
             Phase::Joining => return Some(NotReady::Joining),
             Phase::Stopped => return Some(NotReady::Stopping),
             Phase::Joined | Phase::Leaving { .. } => {}
         }
-        let me = &base.config.member;
+        let me = &base.config().member;
         let view = base.view();
         match view.role(me.id) {
             Some(Role::Voter) => {}
@@ -219,7 +233,7 @@ impl Health {
     fn stuck_log(&self, base: &Base) -> Option<NotReady> {
         let (first, since) = self.uncommitted.0?;
         let taken = base.now().saturating_sub(since);
-        if taken <= base.config.dead_timeout {
+        if taken <= base.config().dead_timeout {
             return None;
         }
         let others = base.view().voters().filter(|voter| voter.id != base.id());
@@ -242,7 +256,7 @@ impl Health {
     /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
     /// calls only while its own worker keeps up.
     pub(crate) fn is_worker_full(&self, base: &Base) -> bool {
-        let waits = self.crashes.is_stuck() || matches!(base.phase, Phase::Leaving { .. });
+        let waits = self.crashes.is_stuck() || matches!(base.phase(), Phase::Leaving { .. });
         base.machine.unfinished_bytes() > UNFINISHED_BYTES_MAX
             && (!waits || base.is_serving_leader())
     }
@@ -296,7 +310,7 @@ impl Health {
             return Some(rejoin);
         }
         // A worker may still start.
-        if base.now() < missing.since + base.config.dead_timeout {
+        if base.now() < missing.since + base.config().dead_timeout {
             return None;
         }
         // Calls may have run only here.

@@ -128,6 +128,11 @@ pub(crate) struct Solo {
 }
 
 impl Membership {
+    /// `bootstrap` contains the addresses of `-b`.
+    pub(crate) fn new(bootstrap: Vec<SocketAddr>) -> Self {
+        Self { contacts: Contacts::new(bootstrap), ..Self::default() }
+    }
+
     /// Returns the addresses that the server must keep a connection to.
     pub(crate) fn contacts(&self, base: &Base) -> Vec<Contact> {
         // The leader adds a replica once it answers at its address. A stream to this address may
@@ -158,7 +163,7 @@ impl Membership {
         match &welcome {
             Welcome::Peer { .. } => {
                 self.record_process(member, base);
-                if base.phase == Phase::Joining
+                if base.phase() == Phase::Joining
                     && let Some(view_id) = view_id
                 {
                     self.contacts.add_unchecked(member.id, *view_id);
@@ -202,7 +207,7 @@ impl Membership {
             return false;
         }
         let Some(view) = base.joined_view() else {
-            return base.phase == Phase::Joining && hello.purpose == Purpose::Stream;
+            return base.phase() == Phase::Joining && hello.purpose == Purpose::Stream;
         };
         hello.view_id.is_some_and(|theirs| theirs.is_ahead_of(&view.id()))
             && view.member(hello.member.id).is_none()
@@ -229,7 +234,7 @@ impl Membership {
         if was_greeted {
             base.actions.push(Action::Contacts);
         }
-        let is_joining = base.phase == Phase::Joining;
+        let is_joining = base.phase() == Phase::Joining;
         match welcome {
             Welcome::Peer { member, view } => {
                 self.record_process(&member, base);
@@ -252,7 +257,7 @@ impl Membership {
                 self.handle_own_removal(&view, is_diverged, base);
             }
             Welcome::Refused(reason)
-                if was_greeted || is_joining && base.config.bootstrap.contains(&address) =>
+                if was_greeted || is_joining && self.contacts.is_bootstrap(address) =>
             {
                 base.stop(Err(FatalError::Refused(address, reason.into())));
             }
@@ -294,16 +299,10 @@ impl Membership {
     /// The names in `-b` were resolved. A joining replica asks these addresses. A member greets
     /// those that are not in its view once: all members that it knows may have been replaced.
     pub(crate) fn handle_found_addresses(&mut self, addresses: Vec<SocketAddr>, base: &mut Base) {
-        let me = base.config.member.address;
+        let me = base.config().member.address;
         let addresses = addresses.into_iter().filter(|address| *address != me);
-        if base.phase == Phase::Joining {
-            let known = &mut base.config.bootstrap;
-            // Move known addresses to the end, where they count as the latest ones.
-            for address in addresses {
-                known.retain(|before| *before != address);
-                known.push(address);
-            }
-            known.drain(..known.len().saturating_sub(FOUND_MAX));
+        if base.phase() == Phase::Joining {
+            self.contacts.add_bootstrap(addresses);
         } else if let Some(view) = base.joined_view() {
             let unknown = addresses
                 .filter(|address| view.members.iter().all(|(member, _)| member.address != *address))
@@ -316,24 +315,24 @@ impl Membership {
     /// The stream to that peer is open.
     pub(crate) fn peer_reached(&self, id: ReplicaId, base: &mut Base) {
         self.persisted_views.report(Some(id), base);
-        if base.phase == Phase::Joining {
-            base.send(id, PeerMessage::Join(base.config.member.clone()));
+        if base.phase() == Phase::Joining {
+            base.send(id, PeerMessage::Join(base.config().member.clone()));
         }
     }
 
     /// A restarted replica greets the addresses of `-b` once: all members that it knows may have
     /// been replaced.
     pub(crate) fn restarted(&mut self, base: &Base) {
-        self.contacts.greet(base.config.bootstrap.iter().copied());
+        self.contacts.greet(base.config().bootstrap.iter().copied());
     }
 
     /// Performs the periodic work of a member or of a replica that joins.
     pub(crate) fn tick(&mut self, not_ready: Option<NotReady>, base: &mut Base) {
-        if base.phase == Phase::Joining {
+        if base.phase() == Phase::Joining {
             if base.clock.is_every(REQUEST_TICKS) {
                 // The leader keeps only requests that are repeated.
                 for id in self.contacts.outsiders().collect::<Vec<_>>() {
-                    base.send(id, PeerMessage::Join(base.config.member.clone()));
+                    base.send(id, PeerMessage::Join(base.config().member.clone()));
                 }
             }
             return;
@@ -343,7 +342,7 @@ impl Membership {
             base.liveness.set_leader_contact(base.now());
         }
         if base.clock.is_every(REQUEST_TICKS) {
-            if matches!(base.phase, Phase::Leaving { .. }) {
+            if matches!(base.phase(), Phase::Leaving { .. }) {
                 self.request_leave(base);
             }
             self.check_admin_requests(not_ready, base);
@@ -359,7 +358,7 @@ impl Membership {
                 // The server must connect to it.
                 base.actions.push(Action::Contacts);
             }
-            if address == base.config.member.address {
+            if address == base.config().member.address {
                 self.warn_if_unreached(address, "that is the address of the leader", base);
             }
             self.propose_change(base);
@@ -537,14 +536,14 @@ impl Membership {
         for (connection, name) in self.admin.end(AdminRequest::Remove(MemberSelector::Id(me))) {
             report(connection, AdminResponse::Done(format!("{name} is removed")), base);
         }
-        if base.phase == (Phase::Leaving { rejoin: None }) {
+        if base.phase() == (Phase::Leaving { rejoin: None }) {
             return base.stop(Ok(StopReason::Left));
         }
         if view.dismissed.contains(&me) {
             base.note(Level::WARN, StopReason::Dismissed.to_string());
             return base.stop(Ok(StopReason::Dismissed));
         }
-        let mut reason = match base.phase {
+        let mut reason = match base.phase() {
             Phase::Leaving { rejoin: Some(reason) } => reason.to_string(),
             Phase::Joined if is_diverged => {
                 "its objects diverged; it joins again to install the state of the other replicas"
@@ -556,7 +555,7 @@ impl Membership {
             | Phase::Leaving { rejoin: None }
             | Phase::Stopped => "the others have removed this replica; joining again".into(),
         };
-        let delay = changes::rejoin_delay(view.divergences(base.config.member.address));
+        let delay = changes::rejoin_delay(view.divergences(base.config().member.address));
         if is_diverged && !delay.is_zero() {
             reason += &format!("; the leader adds it after {} s", delay.as_secs());
         }
@@ -739,8 +738,8 @@ fn part_from_removed(member: &Member, base: &mut Base) {
 /// Decides whether to continue alone at the request of an operator, even if the others have
 /// committed entries without this replica. Returns the response if this is not possible.
 fn force_solo(not_ready: Option<&NotReady>, base: &mut Base) -> Result<Solo, AdminResponse> {
-    let address = base.config.member.address;
-    if base.phase != Phase::Joined {
+    let address = base.config().member.address;
+    if base.phase() != Phase::Joined {
         return Err(admin::not_now(not_ready));
     }
     if base.is_witness() {
@@ -763,7 +762,7 @@ fn force_solo(not_ready: Option<&NotReady>, base: &mut Base) -> Result<Solo, Adm
     }
     // The others may still elect a leader.
     let since = base.liveness.last_leader_contact().max(base.clock.started().unwrap_or_default());
-    if since + 3 * base.config.election_timeout > base.now() {
+    if since + 3 * base.config().election_timeout > base.now() {
         let text = "it lost its leader a moment ago: try again in a few seconds";
         return Err(AdminResponse::NotNow(text.into()));
     }

@@ -58,8 +58,6 @@ pub struct Replica {
     membership: Membership,
     snapshots: Snapshots,
     health: Health,
-    /// Whether [`Action::Serving`] was returned.
-    has_reported_serving: bool,
 }
 
 /// Creating a replica.
@@ -69,10 +67,9 @@ impl Replica {
     pub fn new(config: Config, hosting: Hosting) -> Self {
         Self {
             requests: Requests::default(),
-            membership: Membership::default(),
+            membership: Membership::new(config.bootstrap.clone()),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
-            has_reported_serving: false,
             base: Base::new(config, hosting),
         }
     }
@@ -81,7 +78,7 @@ impl Replica {
     /// one.
     #[must_use]
     pub fn joining(mut self) -> Self {
-        self.base.phase = Phase::Joining;
+        self.base.set_phase(Phase::Joining);
         self
     }
 
@@ -115,7 +112,7 @@ impl Replica {
         if view.voters().next().is_none() {
             return Err(FatalError::NoVoter);
         }
-        let seed = Random(base.config.seed).next();
+        let seed = Random(base.config().seed).next();
         base.consensus = Consensus::recover(recovery, view, base.id(), base.timing(), seed);
         if base.is_witness() {
             base.consensus.become_witness();
@@ -124,7 +121,7 @@ impl Replica {
         // Clients and peers of the time before the restart don't need these actions any more.
         base.actions.retain(|action| matches!(action, Action::Worker(_)));
         this.snapshots.discard();
-        base.phase = Phase::Joined;
+        base.set_phase(Phase::Joined);
         this.membership.restarted(base);
         this.view_changed();
         this.rejoin_if_skipped_call_ran();
@@ -141,7 +138,7 @@ impl Replica {
         let mut start = (GENESIS, GENESIS);
         let mut object = None;
         // Start from a backup: keep its objects and sessions, but not its members.
-        if let Some(backup) = self.base.config.restore.take() {
+        if let Some(backup) = self.base.take_backup() {
             let own = self.base.view().clone();
             if let Err(error) = self.restore(&backup) {
                 self.base.stop(Err(error.into()));
@@ -155,8 +152,8 @@ impl Replica {
         }
         let base = &mut self.base;
         base.machine.state.view.fork = base.fork(Cause::Started, 0);
-        let Member { id, durable, .. } = base.config.member;
-        let seed = Random(base.config.seed).next();
+        let Member { id, durable, .. } = base.config().member;
+        let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
         // No entry contains this state, so replicas that join need it as a snapshot.
         let state = base.machine.capture().encode();
@@ -166,7 +163,7 @@ impl Replica {
         if let Some(persist) = base.consensus.persist_initial_snapshot(first) {
             self.persist(persist);
         }
-        self.base.phase = Phase::Joined;
+        self.base.set_phase(Phase::Joined);
         self.base.actions.push(Action::NewCluster(self.base.view().cluster));
         self.view_changed();
     }
@@ -176,7 +173,7 @@ impl Replica {
 impl Replica {
     /// Processes an event.
     pub fn step(&mut self, event: Event) {
-        if self.base.phase == Phase::Stopped {
+        if self.base.phase() == Phase::Stopped {
             return;
         }
         match event {
@@ -313,7 +310,9 @@ impl Replica {
                 let is_valid = envelope.from() == from && envelope.to() == base.id();
                 // The peer repeats a request for a read index that gets no answer.
                 let is_ignored = envelope.asks_to_read() && requests.has_contested_expiration(base);
-                if is_valid && !is_ignored && !matches!(base.phase, Phase::AwaitingGreeting { .. })
+                if is_valid
+                    && !is_ignored
+                    && !matches!(base.phase(), Phase::AwaitingGreeting { .. })
                 {
                     let is_full = health.is_worker_full(base);
                     base.consensus.receive(envelope, is_full);
@@ -426,8 +425,8 @@ impl Replica {
         // A learner asks as well: it may have been promoted without knowing it yet.
         let me = self.base.id();
         let has_others = self.base.view().voters_with_objects().any(|other| other.id != me);
-        if self.base.phase == Phase::Joined && has_others {
-            self.base.phase = Phase::Leaving { rejoin: None };
+        if self.base.phase() == Phase::Joined && has_others {
+            self.base.set_phase(Phase::Leaving { rejoin: None });
             self.membership.request_leave(&mut self.base);
         } else {
             self.base.stop(Ok(StopReason::Stopped));
@@ -447,12 +446,12 @@ impl Replica {
         // Followers learn the last commit index at the next tick, if no append has carried it
         // before.
         self.base.consensus.broadcast_commit_index();
-        match self.base.phase {
+        match self.base.phase() {
             // The time is unknown before the first turn.
             Phase::AwaitingGreeting { until: None } if self.base.clock.started().is_none() => {}
             Phase::AwaitingGreeting { until: None } => {
-                let until = Some(self.base.now() + self.base.config.greeting);
-                self.base.phase = Phase::AwaitingGreeting { until };
+                let until = Some(self.base.now() + self.base.config().greeting);
+                self.base.set_phase(Phase::AwaitingGreeting { until });
             }
             Phase::AwaitingGreeting { until: Some(until) } if self.base.now() >= until => {
                 self.bootstrap();
@@ -491,7 +490,7 @@ impl Replica {
     /// of the consensus, and returns the actions. Calls go into as few log entries as possible.
     /// `now` is monotonic time from any start, `wall_ms` is milliseconds since 1970.
     pub fn turn(&mut self, now: Duration, wall_ms: u64, actions: &mut Vec<Action>) {
-        if self.base.clock.advance(now, wall_ms, self.base.config.election_timeout) {
+        if self.base.clock.advance(now, wall_ms, self.base.config().election_timeout) {
             // Disk and worker were not slow during the pause.
             self.health.reset(self.base.now());
             if self.base.consensus.is_leader() {
@@ -499,7 +498,7 @@ impl Replica {
                 self.reset_liveness();
             }
         }
-        if self.base.phase != Phase::Stopped {
+        if self.base.phase() != Phase::Stopped {
             self.advance();
         }
         actions.append(&mut self.base.actions);
@@ -541,21 +540,16 @@ impl Replica {
                 break;
             }
             self.reset_liveness();
-            if matches!(self.base.phase, Phase::Leaving { .. }) && !self.base.is_serving_leader() {
+            if matches!(self.base.phase(), Phase::Leaving { .. }) && !self.base.is_serving_leader()
+            {
                 self.membership.request_leave(&mut self.base);
             }
         }
         // Other replicas must not install a state that this one is about to discard.
-        let is_rejoining = matches!(self.base.phase, Phase::Leaving { rejoin: Some(_) });
+        let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
         let is_valid = !is_rejoining && !self.health.has_diverged();
         self.snapshots.turn(is_valid, &mut self.base);
-        if !self.has_reported_serving
-            && self.base.phase == Phase::Joined
-            && self.not_ready().is_none()
-        {
-            self.has_reported_serving = true;
-            self.base.actions.push(Action::Serving);
-        }
+        self.health.report_serving(&mut self.base);
     }
 
     /// Applies a committed part of the log.
@@ -656,9 +650,9 @@ impl Replica {
     fn view_changed(&mut self) {
         let base = &mut self.base;
         let view = base.view().clone();
-        let has_joined = base.phase == Phase::Joining && view.member(base.id()).is_some();
+        let has_joined = base.phase() == Phase::Joining && view.member(base.id()).is_some();
         if has_joined {
-            base.phase = Phase::Joined;
+            base.set_phase(Phase::Joined);
             base.note(tracing::Level::INFO, format!("joined cluster {}", view.cluster));
         }
         base.consensus.set_witnesses(&view);
@@ -701,9 +695,9 @@ impl Replica {
     /// restarted at once, there might be no quorum.
     fn rejoin(&mut self, reason: RejoinReason) {
         // The others remove a diverged replica anyway.
-        if self.base.phase == Phase::Joined && !self.health.has_diverged() {
+        if self.base.phase() == Phase::Joined && !self.health.has_diverged() {
             self.base.note(tracing::Level::WARN, reason.to_string());
-            self.base.phase = Phase::Leaving { rejoin: Some(reason) };
+            self.base.set_phase(Phase::Leaving { rejoin: Some(reason) });
             self.membership.request_leave(&mut self.base);
         }
     }
@@ -718,11 +712,12 @@ impl Replica {
     fn go_solo(&mut self, Solo { cause, text }: Solo) {
         let base = &mut self.base;
         base.note(tracing::Level::WARN, text);
-        let Base { config, machine, actions, .. } = base;
+        let me = base.id();
+        let Base { machine, actions, .. } = base;
         let members = machine.state.view.members.iter().map(|(member, _)| member.id);
-        actions.extend(members.filter(|id| *id != config.member.id).map(Action::HangUp));
+        actions.extend(members.filter(|id| *id != me).map(Action::HangUp));
         let mut view = base.view().clone();
-        view.go_solo(base.config.member.clone(), base.fork(cause, base.consensus.term() + 1));
+        view.go_solo(base.config().member.clone(), base.fork(cause, base.consensus.term() + 1));
         match base.consensus.go_solo(&view) {
             None => self.went_solo(view),
             // Until the new view is persisted, this replica communicates with no other. One that saw
@@ -753,7 +748,7 @@ impl Replica {
     /// Whether the replica has not joined its cluster yet.
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.base.phase == Phase::Joining
+        self.base.phase() == Phase::Joining
     }
 
     /// Returns the latest known term.
@@ -813,9 +808,9 @@ impl Replica {
     #[must_use]
     pub fn status_without_digest(&self) -> Status {
         let reason = self.not_ready();
-        let Base { config, consensus, machine, clock, .. } = &self.base;
+        let Base { consensus, machine, clock, .. } = &self.base;
         Status {
-            replica: config.member.clone(),
+            replica: self.base.config().member.clone(),
             class: machine.interface().class.clone(),
             view: self.base.joined_view().cloned(),
             leader: consensus.leader(),

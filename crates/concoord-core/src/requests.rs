@@ -127,11 +127,11 @@ impl Requests {
         let leader = base.serving_leader().and_then(|leader| view.member(leader));
         Welcome::Client {
             cluster: view.cluster,
-            replica: base.config.member.address,
+            replica: base.config().member.address,
             leader: leader.map(|leader| leader.address),
             members: view.voters_with_objects().map(|member| member.address).collect(),
             class: class.clone(),
-            session_timeout_ms: u64::try_from(base.config.session_timeout.as_millis())
+            session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
                 .unwrap_or(u64::MAX),
         }
     }
@@ -397,7 +397,7 @@ impl Requests {
         self.drop_outdated_expirations(base);
         // While the disks write, collect calls for one larger entry. Many small entries would each
         // cost a write on every disk.
-        if base.config.member.durable
+        if base.config().member.durable
             && base.consensus.uncommitted() > 0
             && room == Room::Any
             && base.now() < self.proposed_at + BATCH_DELAY_MAX
@@ -803,7 +803,7 @@ fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
 
 /// Returns the earliest last contact with which a session stays open.
 fn silent_since(base: &Base) -> Duration {
-    base.now().saturating_sub(base.config.session_timeout)
+    base.now().saturating_sub(base.config().session_timeout)
 }
 
 fn shorten(name: &str) -> String {

@@ -171,7 +171,7 @@ impl Snapshots {
         self.schedule.log_bytes += log_bytes(&persist.records);
         if let Some(snapshot) = &persist.snapshot {
             self.schedule.saved(snapshot.size());
-            self.schedule.due_bytes = base.config.snapshot_bytes.max(snapshot.size());
+            self.schedule.due_bytes = base.config().snapshot_bytes.max(snapshot.size());
         }
     }
 
@@ -244,7 +244,7 @@ impl Snapshots {
     /// Whether a durable replica has logged enough to write its state.
     fn is_save_due(&self, base: &Base) -> bool {
         // Before it is a member, its state is worth nothing.
-        base.config.member.durable
+        base.config().member.durable
             && base.joined_view().is_some()
             && self.schedule.log_bytes >= self.schedule.due_bytes
             && !self.schedule.is_saving
@@ -319,7 +319,7 @@ impl Snapshots {
         base: &mut Base,
     ) {
         let schedule = &mut self.schedule;
-        let snapshot_bytes = base.config.snapshot_bytes;
+        let snapshot_bytes = base.config().snapshot_bytes;
         schedule.is_saving = false;
         match result {
             // The next snapshot waits for at least as many bytes of log as this one has, so a large
@@ -344,7 +344,7 @@ impl Snapshots {
         let view = base.view();
         let metadata = SnapshotMetadata {
             class: base.machine.interface().class.clone(),
-            fingerprint: base.config.fingerprint.clone(),
+            fingerprint: base.config().fingerprint.clone(),
             cluster: Some(view.cluster),
             recovery_epoch: view.recovery_epoch,
             written_ms: base.clock.wall_ms(),

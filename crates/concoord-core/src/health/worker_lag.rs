@@ -99,6 +99,6 @@ impl WorkerLag {
     /// find a call that crashes it.
     pub(super) fn lag(&self, base: &Base) -> Option<Duration> {
         let taken = base.now().saturating_sub(self.since()?);
-        (taken > base.config.worker_timeout).then_some(taken)
+        (taken > base.config().worker_timeout).then_some(taken)
     }
 }

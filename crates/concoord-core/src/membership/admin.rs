@@ -82,7 +82,7 @@ impl OpenRequest {
                 return Err(AdminResponse::Refused(text));
             }
             AdminRequest::Add(address) => (request, address),
-            AdminRequest::ForceSolo => (request, base.config.member.address),
+            AdminRequest::ForceSolo => (request, base.config().member.address),
         };
         Ok(Self {
             request,
@@ -174,7 +174,7 @@ impl OpenRequest {
             return Some(AdminResponse::Waiting(reason));
         }
         let waits_since = self.since.max(base.liveness.last_leader_contact());
-        let is_overdue = waits_since + 2 * base.config.election_timeout < base.now();
+        let is_overdue = waits_since + 2 * base.config().election_timeout < base.now();
         Some(if is_overdue {
             AdminResponse::NotNow(reason)
         } else {
@@ -208,7 +208,7 @@ pub(super) fn not_now(not_ready: Option<&NotReady>) -> AdminResponse {
 
 /// Describes that an operator made this replica continue alone.
 pub(super) fn describe_forced_solo(base: &Base, recovery_epoch: u64) -> String {
-    let address = base.config.member.address;
+    let address = base.config().member.address;
     format!("an operator made {address} continue alone, in recovery epoch {recovery_epoch}")
 }
 

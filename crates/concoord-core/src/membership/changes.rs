@@ -344,13 +344,13 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
 
 /// Whether that member is this replica, or has sent a message recently.
 fn heard_recently(id: ReplicaId, base: &Base) -> bool {
-    id == base.id() || base.heard_within(id, 2 * base.config.election_timeout)
+    id == base.id() || base.heard_within(id, 2 * base.config().election_timeout)
 }
 
 /// Whether that member is this replica, or has sent a message within two heartbeats. The
 /// documentation of [`crate::membership`] explains why this is so strict.
 fn is_responsive(id: ReplicaId, base: &Base) -> bool {
-    let just_now = 2 * base.config.heartbeat;
+    let just_now = 2 * base.config().heartbeat;
     let is_contact_known = base.liveness.has_listened(base.now(), just_now);
     id == base.id() || is_contact_known && base.heard_within(id, just_now)
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::FOUND_MAX;
 use crate::base::{Base, Phase};
 use crate::events::Contact;
 use crate::limits::MEMBERS_MAX;
@@ -21,6 +22,8 @@ const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Contacts {
+    /// The addresses to join through: those of `-b`, and those that its names were resolved to.
+    bootstrap: Vec<SocketAddr>,
     /// Replicas outside of the view that must receive messages: those that a joining replica asks,
     /// and members of a later view.
     outsiders: BTreeMap<ReplicaId, Member>,
@@ -45,6 +48,24 @@ pub(super) enum PeerProblem {
 }
 
 impl Contacts {
+    pub(super) fn new(bootstrap: Vec<SocketAddr>) -> Self {
+        Self { bootstrap, ..Self::default() }
+    }
+
+    /// Adds addresses to join through.
+    pub(super) fn add_bootstrap(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
+        // Move known addresses to the end, where they count as the latest ones.
+        for address in addresses {
+            self.bootstrap.retain(|before| *before != address);
+            self.bootstrap.push(address);
+        }
+        self.bootstrap.drain(..self.bootstrap.len().saturating_sub(FOUND_MAX));
+    }
+
+    pub(super) fn is_bootstrap(&self, address: SocketAddr) -> bool {
+        self.bootstrap.contains(&address)
+    }
+
     /// Adds a replica outside of the view. Returns whether it is new.
     pub(super) fn add_outsider(&mut self, member: Member) -> bool {
         self.outsiders.insert(member.id, member).is_none()
@@ -143,8 +164,8 @@ impl Contacts {
             contacts.extend(view.members.iter().map(|(member, _)| stream_to(member)));
             contacts.extend(self.outsiders.values().map(stream_to));
             contacts.extend(non_members.map(stream_to));
-        } else if base.phase == Phase::Joining {
-            let bootstrap = &base.config.bootstrap;
+        } else if base.phase() == Phase::Joining {
+            let bootstrap = &self.bootstrap;
             for address in bootstrap {
                 // Any replica may answer there.
                 contacts.insert(Contact { address: *address, id: None, purpose: Purpose::Stream });
@@ -153,7 +174,7 @@ impl Contacts {
                 self.outsiders.values().filter(|member| !bootstrap.contains(&member.address));
             contacts.extend(others.map(stream_to));
         }
-        let me = &base.config.member;
+        let me = &base.config().member;
         // An address of `-b` may be that of this replica.
         contacts.retain(|contact| contact.address != me.address && contact.id != Some(me.id));
         contacts.into_iter().collect()

@@ -129,7 +129,7 @@ impl Notices {
 fn situation(base: &Base) -> Situation {
     let me = base.id();
     let view = base.view();
-    let silence = base.config.election_timeout;
+    let silence = base.config().election_timeout;
     let leader = base.consensus.leader().filter(|id| *id == me || base.is_reachable(*id));
     // Followers exchange no messages, so all seem silent at first when the leader is lost. Report
     // missing voters only after there was time for an election.

@@ -79,7 +79,8 @@ impl PersistedViews {
 
     /// Reports the persisted view to one member, or to all, if it is the present one.
     pub(super) fn report(&self, to: Option<ReplicaId>, base: &mut Base) {
-        let Base { config, machine, actions, .. } = base;
+        let me = base.id();
+        let Base { machine, actions, .. } = base;
         let view = &machine.state.view;
         let (recovery_epoch, number) = self.own;
         // The disk is still writing the present view.
@@ -87,7 +88,7 @@ impl PersistedViews {
             return;
         }
         for (Member { id, .. }, _) in &view.members {
-            if *id != config.member.id && to.is_none_or(|to| to == *id) {
+            if *id != me && to.is_none_or(|to| to == *id) {
                 let message = PeerMessage::ViewPersisted(recovery_epoch, number);
                 actions.push(Action::Send(*id, message));
             }

@@ -33,17 +33,17 @@ pub(super) struct HelloFacts<'a> {
 /// Returns the hello for a connection of that purpose.
 pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
     PeerHello {
-        member: base.config.member.clone(),
+        member: base.config().member.clone(),
         view_id: base.joined_view().map(View::id),
         class: base.machine.interface().class.clone(),
-        fingerprint: base.config.fingerprint.clone(),
+        fingerprint: base.config().fingerprint.clone(),
         purpose,
     }
 }
 
 /// Decides whether to accept a peer.
 pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
-    let me = &base.config.member;
+    let me = &base.config().member;
     if let Some(refusal) = refuse_other_code(hello, base) {
         return refusal;
     }
@@ -54,7 +54,7 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
         return Welcome::NotYet("this replica is about to continue alone".into());
     }
     match (base.joined_view(), hello.view_id) {
-        (None, Some(theirs)) if base.phase == Phase::Joining => {
+        (None, Some(theirs)) if base.phase() == Phase::Joining => {
             match joins_other_cluster(facts.joins, &theirs) {
                 Some(cluster) => {
                     Welcome::Refused(format!("this replica is joining another cluster, {cluster}"))
@@ -93,7 +93,7 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
 }
 
 fn accept(base: &Base) -> Welcome {
-    Welcome::Peer { member: base.config.member.clone(), view: base.joined_view().cloned() }
+    Welcome::Peer { member: base.config().member.clone(), view: base.joined_view().cloned() }
 }
 
 /// Decides whether to accept a peer of the same cluster and fork. `theirs` identifies its view,
@@ -141,9 +141,9 @@ fn refuse_other_code(hello: &PeerHello, base: &Base) -> Option<Welcome> {
         return None;
     }
     // Both replicas log this text, so it names each by its address.
-    let here = format!("on {}", base.config.member.address);
+    let here = format!("on {}", base.config().member.address);
     let there = format!("on {}", hello.member.address);
-    let difference = base.config.fingerprint.difference(&here, &hello.fingerprint, &there)?;
+    let difference = base.config().fingerprint.difference(&here, &hello.fingerprint, &there)?;
     Some(Welcome::Refused(format!("replicas must run the same code: {difference}")))
 }
 
@@ -169,9 +169,9 @@ fn is_untouched(base: &Base) -> bool {
 /// Whether this replica follows the greeting of a cluster, since it has just been started or was
 /// never used.
 pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
-    let is_fresh = match base.phase {
+    let is_fresh = match base.phase() {
         // A replica that restores a backup starts a new cluster.
-        Phase::AwaitingGreeting { .. } => base.config.restore.is_none(),
+        Phase::AwaitingGreeting { .. } => base.config().restore.is_none(),
         Phase::Joined => is_untouched(base),
         Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
     };

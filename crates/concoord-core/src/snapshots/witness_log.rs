@@ -41,7 +41,7 @@ impl WitnessLog {
     /// Records an applied change of the members, for the view at the index that the log will start
     /// after.
     pub(super) fn record(&mut self, index: u64, change: &Change, base: &Base) {
-        if base.is_witness() && base.config.member.durable {
+        if base.is_witness() && base.config().member.durable {
             self.changes.insert(index, change.clone());
         }
     }

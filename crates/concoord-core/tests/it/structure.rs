@@ -67,6 +67,17 @@ fn module(path: &Path) -> String {
     first.trim_end_matches(".rs").to_owned()
 }
 
+/// Returns the fields of the struct that has the name of this module.
+fn fields(module: &str) -> Vec<String> {
+    let file = Path::new(module).with_extension("rs");
+    let (_, code) = sources().into_iter().find(|(path, _)| *path == file).unwrap();
+    let start = format!("struct {module} {{");
+    let mut lines = code.lines();
+    lines.find(|line| line.to_lowercase().ends_with(&start)).expect("the struct exists");
+    let body = lines.take_while(|line| *line != "}");
+    body.filter(|line| line.contains(": ")).map(|line| line.trim().to_owned()).collect()
+}
+
 fn layer(module: &str) -> usize {
     let layer = LAYERS.iter().position(|layer| *layer == module);
     layer.unwrap_or_else(|| panic!("add the module {module} to LAYERS"))
@@ -95,6 +106,33 @@ fn only_one_file_implements_the_replica() {
     for (path, code) in sources() {
         let touches = code.contains("impl Replica ") || code.contains("&mut Replica");
         assert!(!touches || path == Path::new("replica.rs"), "{}", path.display());
+    }
+}
+
+#[test]
+fn replica_has_at_most_ten_fields() {
+    assert!(fields("replica").len() <= 10);
+}
+
+#[test]
+fn replica_and_components_have_only_private_fields() {
+    for module in COMPONENTS.into_iter().chain(["replica"]) {
+        for field in fields(module) {
+            assert!(!field.starts_with("pub ") && !field.starts_with("pub("), "{module}: {field}");
+        }
+    }
+}
+
+#[test]
+fn only_the_replica_sets_the_phase_and_the_clock() {
+    for (path, code) in sources() {
+        for call in [".set_phase(", "clock.tick(", "clock.advance("] {
+            assert!(
+                !code.contains(call) || module(&path) == "replica",
+                "{}: {call}",
+                path.display()
+            );
+        }
     }
 }
 
