@@ -1,5 +1,7 @@
 //! Locks that behave like Python's `threading.Lock` and `threading.RLock`. Each acquisition has a
 //! fencing token.
+//!
+//! `tests/golden/lock.txt` shows, message by message, how a client waits for a lock.
 
 use std::sync::LazyLock;
 
