@@ -77,8 +77,35 @@ impl Identity {
         }
     }
 
+    /// Checks whether this identity may list objects, which needs the right to read all of them.
+    ///
+    /// # Errors
+    /// If a client lacks the right.
+    pub fn check_list(&self) -> Result<(), MissingRight> {
+        match self {
+            Self::Client { name, rights, .. } if !rights.allows_reading_all() => {
+                Err(MissingRight {
+                    missing: "read *".into(),
+                    command: command(name, rights, Right::Read, "*"),
+                    client: name.clone(),
+                })
+            }
+            Self::Replica | Self::Operator(_) | Self::Client { .. } => Ok(()),
+        }
+    }
+
+    /// Returns the name of a client; `None` for holders of the cluster key.
+    #[must_use]
+    pub fn client_name(&self) -> Option<&str> {
+        match self {
+            Self::Client { name, .. } => Some(name),
+            Self::Replica | Self::Operator(_) => None,
+        }
+    }
+
     /// Returns whether the token has expired.
-    pub(crate) fn has_expired(&self, now: Timestamp) -> bool {
+    #[must_use]
+    pub fn has_expired(&self, now: Timestamp) -> bool {
         let today = TimeZone::UTC.to_datetime(now).date();
         matches!(self, Self::Client { until: Some(until), .. } if today > *until)
     }
@@ -151,7 +178,7 @@ impl FromStr for Identity {
 }
 
 /// Names are part of commands that people copy into a shell.
-fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_alphanumeric() || "._-+@\\".contains(c);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed)
 }

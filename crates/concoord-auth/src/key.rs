@@ -24,7 +24,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 /// The beginning of the text form of a key.
-const PREFIX: &str = "concoord-key-";
+pub(crate) const PREFIX: &str = "concoord-key-";
 
 /// The secret of a cluster. Its holders can run code on the replicas, since replicas exchange
 /// pickled objects.
@@ -147,26 +147,26 @@ impl fmt::Debug for PublicKey {
 /// with it, and at last they remove the old one. So no connection fails in between.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyRing {
-    signing: ClusterKey,
+    primary: ClusterKey,
     others: Vec<ClusterKey>,
 }
 
 impl KeyRing {
-    /// Creates a key ring. The first key signs new tokens.
+    /// Creates a key ring.
     #[must_use]
-    pub const fn new(signing: ClusterKey, others: Vec<ClusterKey>) -> Self {
-        Self { signing, others }
+    pub const fn new(primary: ClusterKey, others: Vec<ClusterKey>) -> Self {
+        Self { primary, others }
     }
 
-    /// The key that signs new tokens.
+    /// The primary key: it signs new tokens and backups, and is used for new connections.
     #[must_use]
-    pub const fn signing_key(&self) -> &ClusterKey {
-        &self.signing
+    pub const fn primary(&self) -> &ClusterKey {
+        &self.primary
     }
 
-    /// All keys. The first one signs.
+    /// All keys. The first one is the primary key.
     pub fn keys(&self) -> impl Iterator<Item = &ClusterKey> {
-        std::iter::once(&self.signing).chain(&self.others)
+        std::iter::once(&self.primary).chain(&self.others)
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
         let id = key.public().id();
         assert_eq!(
             format!("{ring:?}"),
-            format!("KeyRing {{ signing: ClusterKey({id}), others: [] }}")
+            format!("KeyRing {{ primary: ClusterKey({id}), others: [] }}")
         );
         assert!(key.to_text().starts_with(&format!("concoord-key-{id}-")));
     }

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! # A comment.
-//! concoord-key-7f3a91c0-BASE64      signs tokens, and is the one that `concoord key show` prints
+//! concoord-key-7f3a91c0-BASE64      the primary key, which `concoord key show` prints
 //! concoord-key-91c0d2e4-BASE64      is accepted as well
 //! ```
 //!
@@ -21,18 +21,21 @@
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown, lchown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
+};
+use std::path::{Path, PathBuf, absolute};
 
 use nix::unistd::geteuid;
 use tempfile::{NamedTempFile, PersistError};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use crate::credentials::contains_secret;
 use crate::identity::Identity;
-use crate::key::{ClusterKey, KeyError, KeyRing, PublicKey};
+use crate::key::{ClusterKey, KeyError, KeyRing};
 use crate::token::{self, Token, TokenError};
 use crate::user::User;
 
@@ -40,8 +43,8 @@ use crate::user::User;
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 const HEADER: &str = "\
-# Keys of ConCoord clusters. The first one signs, and all are accepted.
-# A holder of a key can sign backups, and a backup can run code. To copy a key to another host:
+# Keys of ConCoord clusters. All are accepted. The first one is the primary key.
+# A holder of a key can run code on the replicas. To copy a key to another host:
 #   concoord key show | ssh HOST concoord key add
 ";
 
@@ -57,20 +60,13 @@ pub struct KeyStore {
 /// Where [`KeyStore::add`] puts a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// It signs from now on.
+    /// It becomes the primary key.
     First,
     /// It is only accepted.
     Last,
 }
 
 impl KeyStore {
-    /// The file of the current user, or of the one who called sudo: `concoord/keys` below
-    /// `XDG_CONFIG_HOME` or `~/.config`. `None` if the user has no home folder.
-    #[must_use]
-    pub fn default_path() -> Option<PathBuf> {
-        default_path(std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from), User::current().home)
-    }
-
     /// Reads the keys.
     ///
     /// # Errors
@@ -86,7 +82,7 @@ impl KeyStore {
     /// # Errors
     /// As [`KeyStore::load`], or if the file can't be created.
     pub fn load_or_create(path: &Path) -> Result<Self, KeyFileError> {
-        if !path.exists() {
+        if !path.exists() && !contains_secret(&path.to_string_lossy()) {
             let text = Zeroizing::new(format!("{HEADER}{}\n", *ClusterKey::generate().to_text()));
             match write(path, &text, &User::current(), NamedTempFile::persist_noclobber) {
                 // Another process was faster.
@@ -95,6 +91,12 @@ impl KeyStore {
             }
         }
         Self::load(path)
+    }
+
+    /// The path of the file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// The keys that were last read.
@@ -131,12 +133,13 @@ impl KeyStore {
         edit(path, add).map_err(|problem| problem.of(path))
     }
 
-    /// Removes a key from a file.
+    /// Removes the key with this id from a file.
     ///
     /// # Errors
     /// If the file can't be read or written, or would have no key left.
-    pub fn remove(path: &Path, key: PublicKey) -> Result<(), KeyFileError> {
-        let is_other = |line: &str| line.parse().map(|it: ClusterKey| it.public()) != Ok(key);
+    pub fn remove(path: &Path, id: &str) -> Result<(), KeyFileError> {
+        let is_other =
+            |line: &str| !line.parse().is_ok_and(|key: ClusterKey| key.public().id() == id);
         let remove = |lines: &mut Vec<Zeroizing<String>>| lines.retain(|line| is_other(line));
         edit(path, remove).map_err(|problem| problem.of(path))
     }
@@ -147,22 +150,29 @@ impl KeyStore {
 ///
 /// # Errors
 /// If the file can't be read, contains neither, or is not private.
-pub fn read_token(path: &Path) -> Result<Token, KeyFileError> {
+pub(crate) fn read_token(path: &Path) -> Result<Token, KeyFileError> {
     let user = User::current();
     let token = read(path, &user).and_then(|(text, _)| {
         let token = text.lines().find(|line| line.trim().starts_with(token::PREFIX));
         Ok(match token {
             Some(token) => token.parse()?,
-            None => Token::sign(parse(&text)?.signing_key(), &Identity::Operator(user.name))?,
+            None => Token::sign(parse(&text)?.primary(), &Identity::Operator(user.name))?,
         })
     });
     token.map_err(|problem| problem.of(path))
 }
 
-fn default_path(config: Option<PathBuf>, home: Option<PathBuf>) -> Option<PathBuf> {
-    // The XDG standard says that relative paths must be ignored.
-    let config = config.filter(|folder| folder.is_absolute());
-    Some(config.or_else(|| Some(home?.join(".config")))?.join("concoord/keys"))
+/// Writes a token to a file that only its owner can read. It may replace another token.
+///
+/// # Errors
+/// If the file can't be written, or contains keys.
+pub fn write_token(path: &Path, token: &Token) -> Result<(), KeyFileError> {
+    if KeyStore::load(path).is_ok() {
+        return Err(Problem::HasKeys.of(path));
+    }
+    let text = Zeroizing::new(format!("{}\n", *token.to_text()));
+    let written = write(path, &text, &User::current(), NamedTempFile::persist);
+    written.map_err(|error| Problem::from(error).of(path))
 }
 
 /// Distinguishes versions of a file. The time is that of the last change of the content, the owner
@@ -182,9 +192,12 @@ impl Version {
 }
 
 fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Problem> {
-    let file = File::open(path)?;
+    // Without the flag, a named pipe would block until somebody writes to it.
+    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
+    check_path(path, user)?;
     let found = file.metadata()?;
-    if ![0, geteuid().as_raw(), user.uid].contains(&found.uid()) {
+    // Root administers the key files of services.
+    if !user.trusts(found.uid()) && !geteuid().is_root() {
         return Err(Problem::Foreign);
     }
     // Kubernetes and systemd let a service read files of root through its group.
@@ -200,11 +213,28 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
     Ok((text, Version::of(&found)))
 }
 
+/// Refuses a path that another user may have prepared: any user can create files, folders and links
+/// in a folder such as /var/tmp.
+fn check_path(path: &Path, user: &User) -> io::Result<()> {
+    for part in absolute(path)?.ancestors() {
+        if let Some(Ok(parent)) = part.parent().map(fs::metadata)
+            && parent.mode() & 0o002 != 0
+            && part.symlink_metadata().is_ok_and(|found| !user.trusts(found.uid()))
+        {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+    }
+    Ok(())
+}
+
 fn is_entry(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim().starts_with('#')
 }
 
 fn parse(text: &str) -> Result<KeyRing, Problem> {
+    if text.trim_start().starts_with(token::PREFIX) {
+        return Err(Problem::HasToken);
+    }
     let entries = text.lines().zip(1..).filter(|(line, _)| is_entry(line));
     let mut keys =
         entries.map(|(line, number)| line.parse().map_err(|it| Problem::Line(number, it)));
@@ -215,6 +245,7 @@ fn parse(text: &str) -> Result<KeyRing, Problem> {
 /// Changes the lines of a file.
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<Zeroizing<String>>)) -> Result<(), Problem> {
     let user = User::current();
+    check_path(path, &user)?;
     // The file may be a link, which a rename would replace.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.into());
     create_folder(folder(path), &user)?;
@@ -243,10 +274,21 @@ fn write(
 ) -> io::Result<()> {
     let folder = folder(path);
     create_folder(folder, user)?;
+    check_path(path, user)?;
     let mut file = NamedTempFile::with_prefix_in(".keys-", folder)?;
     file.write_all(text.as_bytes())?;
-    let (uid, gid) = owner_in(folder, user)?;
-    fchown(file.as_file(), uid, gid)?;
+    match fs::metadata(path) {
+        Ok(old) if !old.is_file() => return Err(io::Error::other("it is not a regular file")),
+        // If root edits the file of a service, the service must still be able to read it.
+        Ok(old) if geteuid().is_root() => {
+            fchown(file.as_file(), Some(old.uid()), Some(old.gid()))?;
+            file.as_file().set_permissions(Permissions::from_mode(old.mode() & 0o640))?;
+        }
+        _ => {
+            let (uid, gid) = owner_in(folder, user)?;
+            fchown(file.as_file(), uid, gid)?;
+        }
+    }
     // A key must not get lost once it was copied to other hosts.
     file.as_file().sync_all()?;
     persist(file, path.into())?;
@@ -272,10 +314,17 @@ fn create_folder(path: &Path, user: &User) -> io::Result<()> {
 }
 
 /// Returns the owner that a new file in this folder needs, if it is not the user of this process.
-/// What root creates in a folder of the user who called sudo belongs to that user.
+/// What root creates in another user's folder belongs to that user. What it creates in a folder such
+/// as /var/tmp belongs to the user who called sudo.
 fn owner_in(folder: &Path, user: &User) -> io::Result<(Option<u32>, Option<u32>)> {
-    let is_needed = geteuid().as_raw() != user.uid && fs::metadata(folder)?.uid() == user.uid;
-    Ok(if is_needed { (Some(user.uid), Some(user.gid)) } else { (None, None) })
+    let folder = fs::metadata(folder)?;
+    Ok(if !geteuid().is_root() {
+        (None, None)
+    } else if folder.uid() == user.uid || folder.mode() & 0o002 != 0 {
+        (Some(user.uid), Some(user.gid))
+    } else {
+        (Some(folder.uid()), Some(folder.gid()))
+    })
 }
 
 /// A file of keys can't be used.
@@ -287,6 +336,12 @@ pub struct KeyFileError {
 }
 
 impl KeyFileError {
+    /// Returns the path of the file, for messages.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Returns whether there is no such file.
     #[must_use]
     pub const fn is_missing(&self) -> bool {
@@ -300,13 +355,18 @@ enum Problem {
     #[error("there is no such file: name another one, or create it with `concoord key add`")]
     Missing,
     #[error(
-        "the file or its folder belongs to another user: set XDG_CONFIG_HOME to a folder of yours"
+        "the file or its folder belongs to another user: name a file of yours, or ask that user \
+         for a token (`concoord key client`)"
     )]
     Foreign,
     #[error("other users can read the file: prevent it with `chmod 600`")]
     Exposed,
     #[error("the file contains no key")]
     Empty,
+    #[error("the file contains cluster keys, which a token must not replace: name another file")]
+    HasKeys,
+    #[error("the file contains a client's token, but this needs the cluster key")]
+    HasToken,
     #[error("line {0}: {1}")]
     Line(usize, KeyError),
     #[error(transparent)]
@@ -317,6 +377,8 @@ enum Problem {
 
 impl Problem {
     fn of(self, path: &Path) -> KeyFileError {
+        let is_secret = contains_secret(&path.to_string_lossy());
+        let path = if is_secret { Path::new("(a key or token instead of a path)") } else { path };
         KeyFileError { path: path.into(), problem: self }
     }
 }

@@ -1,8 +1,5 @@
 //! Who may do what in a cluster: keys, tokens, rights, and the TLS configurations of connections.
 //!
-//! **At present, only backups are protected,** by a [`Signature`]. Replicas and clients do not use
-//! tokens and TLS yet. The rest of this page describes how they will.
-//!
 //! A cluster has one secret, its [`ClusterKey`]. All else is derived from it:
 //!
 //! ```text
@@ -24,19 +21,25 @@
 //! This crate has no sockets, and knows no messages of ConCoord. It reads and writes the key file,
 //! and does no other I/O.
 
+mod channel;
+mod credentials;
 mod identity;
 mod key;
 mod key_file;
+mod password;
 mod rights;
 mod signature;
 pub mod tls;
 mod token;
 mod user;
 
+pub use channel::Channel;
+pub use credentials::{Credentials, KEY_FILE_VARIABLE, contains_secret};
 pub use identity::{Identity, IdentityError, MissingRight};
 pub use key::{ClusterKey, KeyError, KeyRing, PublicKey};
-pub use key_file::{KeyFileError, KeyStore, Place, read_token};
+pub use key_file::{KeyFileError, KeyStore, Place, write_token};
+pub use password::SessionPasswords;
 pub use rights::{Pattern, PatternError, Right, Rights};
 pub use signature::{Signature, Signed};
-pub use token::{TOKEN_BYTES_MAX, Token, TokenError, announced_bytes};
+pub use token::{NO_TOKEN, TOKEN_BYTES_MAX, Token, TokenError, announced_bytes};
 pub use user::User;

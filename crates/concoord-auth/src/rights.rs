@@ -82,6 +82,13 @@ impl Rights {
         granted.any(|(_, pattern)| pattern.matches(class, object, method))
     }
 
+    /// Returns whether one pattern matches all methods of all objects.
+    pub(crate) fn allows_reading_all(&self) -> bool {
+        self.iter().any(|(_, Pattern { class, object, method, .. })| {
+            [class, object, method].iter().all(|wildcard| wildcard.0 == ["", ""])
+        })
+    }
+
     /// All rights in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = (Right, &Pattern)> {
         self.0.iter().map(|(right, pattern)| (*right, pattern))

@@ -32,6 +32,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -41,7 +42,8 @@ use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime, alg_id,
 };
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerConfig};
+pub use rustls::server::ServerConfig;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, public_key_to_spki};
 use rustls::version::TLS13;
 use rustls::{
@@ -82,20 +84,18 @@ pub fn client_config(token: &Token) -> (Arc<ClientConfig>, ServerName<'static>) 
     (Arc::new(config), name.expect("an id is a valid label of a domain name"))
 }
 
-/// Explains to a client why the handshake has failed.
-#[must_use]
-pub fn explain(error: &Error, token: &Token) -> String {
-    let id = token.replicas().id();
-    if *error == Error::AlertReceived(AlertDescription::AccessDenied) {
-        format!(
-            "the replica does not accept key {id}: use the key of its cluster, or a token that an \
-             operator of the cluster creates with `concoord key client NAME`"
-        )
-    } else if matches!(error, Error::InvalidCertificate(_)) {
-        format!("the other side does not have key {id}")
-    } else {
-        error.to_string()
-    }
+/// Converts an error of TLS. A client passes the key that it `expected`.
+pub(crate) fn explain(error: &Error, expected: Option<PublicKey>) -> io::Error {
+    let text = match (error, expected.map(|key| key.id())) {
+        (Error::AlertReceived(AlertDescription::AccessDenied), Some(id)) => {
+            format!("its cluster does not use key {id}")
+        }
+        (Error::InvalidCertificate(_), Some(id)) => format!("it can't prove that it has key {id}"),
+        // rustls reports this if `ReplicaKeys` finds no key.
+        (Error::General(_), None) => "the client uses a key that this replica does not have".into(),
+        _ => return io::Error::new(io::ErrorKind::InvalidData, format!("TLS failed: {error}")),
+    };
+    io::Error::new(io::ErrorKind::PermissionDenied, text)
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -49,6 +49,10 @@ use crate::key::{ClusterKey, KeyRing, PublicKey};
 /// about forty rights.
 pub const TOKEN_BYTES_MAX: usize = 1024;
 
+/// The wire form of no token. On a Unix socket, it asks the replica to identify the client by its
+/// user.
+pub const NO_TOKEN: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
+
 /// The beginning of the text form.
 pub(crate) const PREFIX: &str = "concoord-token-";
 
@@ -144,16 +148,23 @@ pub fn announced_bytes(arrived: &[u8]) -> Result<Option<usize>, TokenError> {
 }
 
 impl KeyRing {
+    /// Returns the key that has signed a token, if it is one of these.
+    #[must_use]
+    pub fn signer(&self, wire: &[u8]) -> Option<PublicKey> {
+        let (mac, text) = parts(wire).ok()?;
+        // `hmac::verify` takes the same time for each wrong MAC.
+        self.keys()
+            .find(|key| hmac::verify(&mac_key(key), text, mac).is_ok())
+            .map(ClusterKey::public)
+    }
+
     /// Returns the identity that a token proves.
     ///
     /// # Errors
     /// If the token is not genuine, or has expired.
     pub fn verify(&self, wire: &[u8], now: Timestamp) -> Result<Identity, TokenError> {
-        let (mac, text) = parts(wire)?;
-        // `hmac::verify` takes the same time for each wrong MAC.
-        if !self.keys().any(|key| hmac::verify(&mac_key(key), text, mac).is_ok()) {
-            return Err(TokenError::UnknownKey);
-        }
+        let (_, text) = parts(wire)?;
+        self.signer(wire).ok_or(TokenError::UnknownKey)?;
         // Only a holder of the cluster key can have written the text, so now it may be parsed.
         let identity: Identity = String::from_utf8_lossy(text).parse()?;
         if identity.has_expired(now) {
@@ -216,7 +227,7 @@ mod tests {
     }
 
     fn token(ring: &KeyRing, text: &str) -> Token {
-        Token::sign(ring.signing_key(), &text.parse().unwrap()).unwrap()
+        Token::sign(ring.primary(), &text.parse().unwrap()).unwrap()
     }
 
     fn now() -> Timestamp {
@@ -273,7 +284,7 @@ mod tests {
     fn token_of_another_cluster_or_a_removed_key_is_refused() {
         let (old, new) = (ring(), ring());
         let token = token(&old, WEB);
-        let both = KeyRing::new(new.signing_key().clone(), vec![old.signing_key().clone()]);
+        let both = KeyRing::new(new.primary().clone(), vec![old.primary().clone()]);
         assert!(both.verify(token.wire(), now()).is_ok());
         assert_eq!(new.verify(token.wire(), now()), Err(TokenError::UnknownKey));
     }
@@ -293,14 +304,14 @@ mod tests {
         let name = "web; admin *".to_owned();
         let until = "2027-06-01".parse().ok();
         let identity = Identity::Client { name, rights: Default::default(), issued: None, until };
-        let refused = Token::sign(ring().signing_key(), &identity);
+        let refused = Token::sign(ring().primary(), &identity);
         assert!(matches!(refused, Err(TokenError::InvalidName(_))));
     }
 
     #[test]
     fn identity_with_too_many_rights_is_refused() {
         let text = format!("client web{}", "; call hits-and-misses.*".repeat(50));
-        let refused = Token::sign(ring().signing_key(), &text.parse().unwrap());
+        let refused = Token::sign(ring().primary(), &text.parse().unwrap());
         assert_eq!(refused, Err(TokenError::TooLong));
     }
 
@@ -309,19 +320,19 @@ mod tests {
         let ring = ring();
         let token = token(&ring, WEB);
         let text = token.to_text();
-        assert!(text.starts_with(&format!("concoord-token-{}-", ring.signing_key().public().id())));
+        assert!(text.starts_with(&format!("concoord-token-{}-", ring.primary().public().id())));
         assert_eq!(format!("{}\n", *text).parse(), Ok(token));
         for end in PREFIX.len()..text.len() {
             assert_eq!(text[..end].parse::<Token>(), Err(TokenError::Incomplete));
         }
-        let key = ring.signing_key().to_text();
+        let key = ring.primary().to_text();
         assert_eq!(key.parse::<Token>(), Err(TokenError::OtherText));
     }
 
     #[test]
     fn debug_output_contains_no_mac() {
         let ring = ring();
-        let id = ring.signing_key().public().id();
+        let id = ring.primary().public().id();
         let expected = format!("Token(\"operator ann\", key {id})");
         assert_eq!(format!("{:?}", token(&ring, "operator ann")), expected);
     }

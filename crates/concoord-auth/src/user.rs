@@ -11,6 +11,8 @@ use std::path::PathBuf;
 
 use nix::unistd::{Uid, User as Entry, getegid, geteuid};
 
+use crate::identity::is_name;
+
 /// The user for whom this process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -32,6 +34,12 @@ impl User {
         Self::of_process(geteuid().as_raw(), sudo_uid)
     }
 
+    /// Returns whether this is root, this user, or the user of this process.
+    #[must_use]
+    pub fn trusts(&self, uid: u32) -> bool {
+        [0, self.uid, geteuid().as_raw()].contains(&uid)
+    }
+
     fn of_process(effective_uid: u32, sudo_uid: Option<u32>) -> Self {
         // A service that was started by `sudo -u SERVICE` has its own files.
         let caller = sudo_uid.filter(|uid| effective_uid == 0 && *uid != 0);
@@ -42,7 +50,11 @@ impl User {
             uid,
             gid: entry.as_ref().map_or_else(getegid, |entry| entry.gid).as_raw(),
             home: own_home.or_else(|| Some(entry.as_ref()?.dir.clone())),
-            name: entry.map_or_else(|| uid.to_string(), |entry| entry.name),
+            // The name becomes part of an operator's token.
+            name: entry
+                .map(|entry| entry.name)
+                .filter(|name| is_name(name))
+                .unwrap_or_else(|| uid.to_string()),
         }
     }
 }

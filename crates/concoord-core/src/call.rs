@@ -21,8 +21,19 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// The host and program of a client, as the client reports them. They are for operators and are not
-/// checked.
+/// Proves that a client has opened its session. The id does not: ids count up, and lists of lock
+/// holders show them. The server computes and checks passwords.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionPassword(pub [u8; 32]);
+
+impl fmt::Debug for SessionPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SessionPassword(..)")
+    }
+}
+
+/// Describes a client. The client reports host, process and program, which are not checked. Its
+/// replica adds the other fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The name of the host.
@@ -33,6 +44,9 @@ pub struct Origin {
     pub program: String,
     /// The address from which the client has connected, as its replica sees it.
     pub address: Option<IpAddr>,
+    /// The name in the client's token. Clients with the same name share their quotas. `None` for an
+    /// operator, who has no quotas.
+    pub client_name: Option<String>,
 }
 
 impl Origin {
@@ -152,6 +166,21 @@ impl Call {
     }
 }
 
+/// The kind of access that a call needs. The server compares it with the rights of the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The call reads or watches its object.
+    Read,
+    /// The call may change its object.
+    Write,
+    /// The call initializes its object again, or deletes it.
+    Reset,
+    /// The call lists the objects of the cluster.
+    List,
+    /// The call revokes tokens.
+    Revoke,
+}
+
 /// How a call ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
@@ -227,4 +256,12 @@ pub enum Refusal {
     /// the replicas. So all replicas skip it.
     #[error("the object crashed or did not return within the apply timeout; the call was skipped")]
     ObjectCrashed,
+    /// The token of the client does not allow the call. The text names the missing right.
+    #[error("{0}")]
+    Denied(String),
+    /// The clients with this name have [`crate::limits::CLIENT_SESSIONS_MAX`] sessions.
+    #[error(
+        "client {0} has used its quota of sessions: close some, or use tokens with other names"
+    )]
+    SessionQuota(String),
 }

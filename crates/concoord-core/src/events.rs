@@ -27,6 +27,9 @@ pub struct Config {
     pub fingerprint: Fingerprint,
     /// The seed of all random numbers of this replica.
     pub seed: u64,
+    /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
+    /// and all replicas derive [session passwords](crate::call::SessionPassword) from them.
+    pub session_secret: [u8; 32],
     /// The interval of [`Event::Tick`].
     pub tick: Duration,
     /// Silence of the leader after which an election may start. A leader steps down if it has no

@@ -28,8 +28,9 @@ pub const FRAME_TIMEOUT: Duration = Duration::from_secs(6);
 /// space for too long.
 pub const FRAME_BYTES_PER_SECOND_MIN: u64 = 80 << 10;
 
-/// Buffer space for partly received frames of all clients of a replica, without frames of up to
-/// [`SMALL_FRAME_BYTES`]. If it is full, a further frame waits until others are complete.
+/// Buffer space for partly received frames at one replica, of all clients with the same name,
+/// without frames of up to [`SMALL_FRAME_BYTES`]. If it is full, a further frame waits until others
+/// are complete.
 pub const CLIENTS_BEGUN_BYTES_MAX: usize = 64 << 20;
 
 /// Buffer space for partly received frames of all peers of a replica. It is separate, so that
@@ -102,6 +103,17 @@ pub const ENTRY_FULL_BYTES: usize = 256 << 10;
 /// Maximum number of sessions of a cluster. 100 000 idle sessions take about 20 MiB on each
 /// replica.
 pub const SESSIONS_MAX: usize = 100_000;
+
+/// Maximum number of sessions of all clients with the same name in their tokens.
+pub const CLIENT_SESSIONS_MAX: usize = SESSIONS_MAX / 4;
+
+/// Maximum bytes of the arguments of open calls at one replica, of all clients with the same name.
+/// A connection that exceeds it is closed, and its client repeats the calls.
+pub const CLIENT_CALL_BYTES_MAX: usize = 4 * CONNECTION_BYTES_MAX;
+
+/// Maximum bytes of unacknowledged replies of all clients with the same name. Beyond it, their
+/// session with the most bytes expires.
+pub const CLIENT_REPLY_BYTES_MAX: usize = SESSION_REPLY_BYTES_MAX;
 
 /// Maximum number of open calls of one session. Further calls wait in the client. So a client that
 /// does not read its replies can't fill the memory of a replica.

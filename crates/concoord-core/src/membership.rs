@@ -194,7 +194,10 @@ impl Membership {
                     ),
                 );
             }
-            Welcome::NotYet(_) | Welcome::Client { .. } | Welcome::Removed(_) => {}
+            Welcome::NotYet(_)
+            | Welcome::Denied(_)
+            | Welcome::Client { .. }
+            | Welcome::Removed(_) => {}
         }
         welcome
     }
@@ -266,7 +269,10 @@ impl Membership {
                     base.note(Level::WARN, format!("{address} refuses this replica: {reason}"));
                 }
             }
-            Welcome::NotYet(reason) => base.note(Level::DEBUG, format!("{address}: {reason}")),
+            // The key file may still get the right key.
+            Welcome::NotYet(reason) | Welcome::Denied(reason) => {
+                base.note(Level::DEBUG, format!("{address}: {reason}"));
+            }
             Welcome::Removed(_) | Welcome::Client { .. } => {}
         }
     }

@@ -1,11 +1,11 @@
 //! The messages between clients, replicas and workers, and their encoding.
 //!
-//! A connection starts with [`PREAMBLE`]. Then both sides send frames. The header of a frame has
+//! A connection uses TLS or a Unix socket. It starts with a token, which the server checks, and
+//! [`PREAMBLE`]. Then both sides send frames. The header of a frame has
 //! twelve bytes: the length of the message, a checksum, and four reserved zeros. Numbers are
 //! little-endian. The message follows, one of the types below in the encoding of postcard. The
 //! checksum (CRC-32C) covers the length and the message. The length is checked before memory is
-//! allocated. No HTTP or TLS connection starts with the first byte of the preamble, so one port
-//! serves all protocols.
+//! allocated.
 //!
 //! The side that connects first sends a [`Hello`]. The other one answers with a [`Welcome`]. Then
 //! - a client sends [`Request`]s and receives [`Answer`]s,
@@ -28,5 +28,5 @@ pub use self::peer::*;
 pub use self::worker::*;
 pub use crate::snapshot::SnapshotHeader;
 
-/// The first bytes of a connection. They contain the version of the protocol.
+/// The first bytes after the token. They contain the version of the protocol.
 pub const PREAMBLE: [u8; 8] = *b"\xC0\xCDcncrd\x01";

@@ -28,7 +28,7 @@
 use std::time::Duration;
 
 use crate::base::{Base, Phase, RejoinReason};
-use crate::call::ConnectionId;
+use crate::call::{Access, Call, ConnectionId};
 use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
 use crate::error::{FatalError, RestoreError};
@@ -151,6 +151,7 @@ impl Replica {
             object = backup.object;
         }
         let base = &mut self.base;
+        base.machine.state.session_secret = base.config().session_secret;
         base.machine.state.view.fork = base.fork(Cause::Started, 0);
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
@@ -267,6 +268,7 @@ impl Replica {
             | Request::Close(_)
             | Request::Cancel(_)
             | Request::Interface(_)
+            | Request::Keys(_)
             | Request::Backup => self.requests.handle(connection, request, &mut self.base),
         }
     }
@@ -794,6 +796,25 @@ impl Replica {
     #[must_use]
     pub fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
         Requests::answer_hello(hello, &self.base, self.not_ready())
+    }
+
+    /// Returns the kind of access that a call needs.
+    #[must_use]
+    pub fn access(&self, call: &Call) -> Access {
+        self.base.machine.access(call)
+    }
+
+    /// Returns when the tokens with this client name were last revoked, in milliseconds since 1970.
+    #[must_use]
+    pub fn revoked_at(&self, client_name: &str) -> Option<u64> {
+        self.base.machine.state.revocations.get(client_name).copied()
+    }
+
+    /// Returns the cluster's [`Config::session_secret`]; `None` if this replica does not have the
+    /// state of the cluster: it is joining, or it is a witness.
+    #[must_use]
+    pub fn session_secret(&self) -> Option<[u8; 32]> {
+        Some(self.base.machine.state.session_secret).filter(|secret| *secret != [0; 32])
     }
 
     /// Returns the status. The server fills in `connections`.

@@ -43,6 +43,7 @@ mod reads;
 mod replies;
 mod session_activity;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,8 +168,8 @@ impl Requests {
                 self.reads.push(connection, ReadKind::Backup);
                 Ok(())
             }
-            // The replica has answered these itself.
-            Request::Status | Request::Admin(_) => Ok(()),
+            // The replica or the server has answered these.
+            Request::Status | Request::Admin(_) | Request::Keys(_) => Ok(()),
         };
         if within_limits.is_err() {
             base.actions.push(Action::Disconnect(connection));
@@ -245,8 +246,7 @@ impl Requests {
         self.queue.push(command);
     }
 
-    /// Renews a session whose client is active. The client may name any session; unknown ones are
-    /// ignored.
+    /// Renews a session whose client is active. Unknown sessions are ignored.
     pub(crate) fn renew_session(
         &mut self,
         session: SessionId,
@@ -319,8 +319,7 @@ impl Requests {
         let silent = self.activity.silent(silent_since(base), applied);
         self.queue.extend(silent.into_iter().map(Command::Expire));
         // A client that acknowledges no replies would fill the memory of all replicas.
-        let overfull: Vec<SessionId> = base.machine.state.sessions.overfull().collect();
-        for session in overfull {
+        for session in base.machine.state.sessions.overfull() {
             if self.activity.is_expiring(session) {
                 continue;
             }
@@ -337,11 +336,11 @@ impl Requests {
             return;
         }
         let since = silent_since(base);
-        let sessions = &base.machine.state.sessions;
+        let overfull = LazyCell::new(|| base.machine.state.sessions.overfull());
         let Self { queue, activity, .. } = self;
         queue.retain_own(|command| {
             let Command::Expire(session) = command else { return true };
-            activity.is_silent(*session, since) || sessions.is_overfull(*session)
+            activity.is_silent(*session, since) || overfull.contains(session)
         });
     }
 

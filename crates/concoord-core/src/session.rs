@@ -57,12 +57,15 @@
 //! - `call_superseded.txt`: a copy arrives after the client has acknowledged the reply
 //! - `session_expiry.txt`: a client falls silent while it holds a lock
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, Origin, Outcome, Refusal, SessionId};
-use crate::limits::{SESSION_CALLS_MAX, SESSION_PARKED_MAX, SESSION_REPLY_BYTES_MAX, SESSIONS_MAX};
+use crate::limits::{
+    CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
+    SESSION_REPLY_BYTES_MAX, SESSIONS_MAX,
+};
 
 /// The upper 32 bits of a session id are the recovery epoch in which the session was opened. A
 /// replica that continues alone may lack sessions that the others have opened. With a higher epoch,
@@ -75,6 +78,8 @@ pub(crate) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     /// The greatest id so far, also of ended sessions. The next id is greater.
     opened: u64,
+    /// The number of open sessions for each [`Origin::client_name`].
+    counts: BTreeMap<String, usize>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +154,13 @@ impl Sessions {
         if self.open.len() >= SESSIONS_MAX {
             return Err(Refusal::TooManySessions);
         }
+        if let Some(name) = &origin.client_name {
+            let count = self.counts.entry(name.clone()).or_default();
+            if *count >= CLIENT_SESSIONS_MAX {
+                return Err(Refusal::SessionQuota(name.clone()));
+            }
+            *count += 1;
+        }
         self.opened = (self.opened + 1).max(recovery_epoch << RECOVERY_EPOCH_SHIFT);
         let id = SessionId(self.opened);
         self.open.insert(id, Session { origin, ..Session::default() });
@@ -162,7 +174,13 @@ impl Sessions {
 
     /// Ends a session. Returns false if it does not exist.
     pub(crate) fn close(&mut self, id: SessionId) -> bool {
-        self.open.remove(&id).is_some()
+        let Some(session) = self.open.remove(&id) else { return false };
+        if let Some(name) = session.origin.client_name
+            && let Some(count @ 2..) = self.counts.remove(&name)
+        {
+            self.counts.insert(name, count - 1);
+        }
+        true
     }
 
     pub(crate) fn contains(&self, id: SessionId) -> bool {
@@ -184,14 +202,26 @@ impl Sessions {
 
     /// Returns the sessions that exceed the limit of stored replies or that of recorded calls. The
     /// size of a reply is known only after the call has run, so the call can't be refused for it.
-    /// A client that keeps to its window never exceeds the limits.
-    pub(crate) fn overfull(&self) -> impl Iterator<Item = SessionId> {
-        self.open.iter().filter(|(_, session)| session.is_overfull()).map(|(id, _)| *id)
-    }
-
-    /// Returns whether the session exceeds one of these limits.
-    pub(crate) fn is_overfull(&self, id: SessionId) -> bool {
-        self.open.get(&id).is_some_and(Session::is_overfull)
+    pub(crate) fn overfull(&self) -> BTreeSet<SessionId> {
+        let mut overfull = BTreeSet::new();
+        // For each client name: the bytes of all its sessions, and its largest session.
+        let mut clients = BTreeMap::<&str, (usize, (usize, SessionId))>::new();
+        for (id, session) in &self.open {
+            if session.is_overfull() {
+                overfull.insert(*id);
+            }
+            if let Some(name) = &session.origin.client_name {
+                let (bytes, largest) = clients.entry(name).or_default();
+                *bytes += session.reply_bytes;
+                *largest = (session.reply_bytes, *id).max(*largest);
+            }
+        }
+        for (bytes, (_, largest)) in clients.into_values() {
+            if bytes > CLIENT_REPLY_BYTES_MAX {
+                overfull.insert(largest);
+            }
+        }
+        overfull
     }
 
     /// Decides whether a call of an applied entry runs. After [`Admission::Run`], record a call for
@@ -445,6 +475,36 @@ mod tests {
         Outcome::Returned(Bytes::copy_from_slice(&[byte]))
     }
 
+    fn named(name: &str) -> Origin {
+        Origin { client_name: Some(name.into()), ..Origin::default() }
+    }
+
+    #[test]
+    fn session_quota_of_one_client_leaves_room_for_others() {
+        let mut sessions = Sessions::default();
+        for _ in 0..CLIENT_SESSIONS_MAX {
+            sessions.open(0, named("web")).unwrap();
+        }
+        assert_eq!(sessions.open(0, named("web")), Err(Refusal::SessionQuota("web".into())));
+        sessions.open(0, named("cron")).unwrap();
+        sessions.close(SessionId(1));
+        sessions.open(0, named("web")).unwrap();
+    }
+
+    #[test]
+    fn largest_session_is_overfull_if_its_client_exceeds_the_quota_of_replies() {
+        let mut sessions = Sessions::default();
+        let reply = Outcome::Returned(vec![0; CLIENT_REPLY_BYTES_MAX / 100].into());
+        let [_, largest, _] = [("web", 50), ("web", 60), ("cron", 70)].map(|(name, replies)| {
+            let id = sessions.open(0, named(name)).unwrap();
+            (1..=replies).for_each(|sequence| sessions.store_outcome(id, sequence, &reply));
+            id
+        });
+        assert_eq!(sessions.overfull(), [largest].into());
+        sessions.close(largest);
+        assert_eq!(sessions.overfull(), [].into());
+    }
+
     #[test]
     fn repeated_call_does_not_run_and_gets_stored_reply() {
         let mut sessions = Sessions::default();
@@ -539,16 +599,16 @@ mod tests {
         sessions.store_parked_outcome(id, 1, &large);
         run(&mut sessions, 2, 1, &[]);
         sessions.store_outcome(id, 2, &large);
-        assert_eq!(sessions.overfull().collect::<Vec<_>>(), [id]);
+        assert_eq!(sessions.overfull(), [id].into());
         run(&mut sessions, 3, 3, &[]);
-        assert_eq!(sessions.overfull().count(), 0);
+        assert_eq!(sessions.overfull().len(), 0);
         run(&mut sessions, 4, 3, &[1]);
         assert_eq!(sessions.open[&id].reply_bytes, 0);
         for sequence in 5..=2 * SESSION_PARKED_MAX as u64 + 300 {
             run(&mut sessions, sequence, sequence, &[]);
             sessions.park_hosted(id, sequence);
         }
-        assert_eq!(sessions.overfull().collect::<Vec<_>>(), [id]);
+        assert_eq!(sessions.overfull(), [id].into());
     }
 
     #[test]
@@ -560,7 +620,7 @@ mod tests {
             assert_eq!(sessions.admit(&call(id, sequence, 1)), Admission::Run);
             sessions.store_outcome(id, sequence, &large);
         }
-        assert!(!sessions.is_overfull(id));
+        assert!(sessions.overfull().is_empty());
         let refused = Admission::Reply(Outcome::Refused(Refusal::TooManyCalls));
         assert_eq!(sessions.admit(&call(id, SESSION_CALLS_MAX + 2, 1)), refused);
         sessions.acknowledge(id, SESSION_CALLS_MAX + 1, &[]);

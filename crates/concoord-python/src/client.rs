@@ -531,6 +531,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
         Error::Refusal(Refusal::Cancelled) => "CallCancelledError",
         Error::Refusal(Refusal::ObjectCrashed) => "ObjectCrashedError",
         Error::Refusal(Refusal::TooLarge { .. }) | Error::TooLarge { .. } => "TooLargeError",
+        Error::Refusal(Refusal::Denied(_)) | Error::Denied(_) => "AccessDeniedError",
         Error::Refusal(_) | Error::Refused(_) => "RefusedError",
         Error::Decode(_) => "ConcoordError",
         Error::Closed => "ClosedError",

@@ -23,9 +23,11 @@ class ScriptedReplica:
         self.interface = interface or interface_of(cls)
         self.sessions: list[int] = []
         self.hanging = threading.Event()
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
+        # Clients use the Unix socket. The TCP socket only reserves the address.
+        self._reserved = socket.create_server(("127.0.0.1", 0))
+        self.port = self._reserved.getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
+        self.listener = socket.create_server(f"\0concoord/{self.address}", family=socket.AF_UNIX)
         self._connections: list[socket.socket] = []
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
@@ -36,6 +38,7 @@ class ScriptedReplica:
     def __exit__(self, *_: object) -> None:
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
+        self._reserved.close()
         self._threads[0].join(10)
         for connection in self._connections:
             with contextlib.suppress(OSError):
@@ -58,6 +61,7 @@ class ScriptedReplica:
     def _serve(self, connection: socket.socket) -> None:
         with connection, connection.makefile("rb") as incoming:
             try:
+                incoming.read(int.from_bytes(incoming.read(2), "little"))  # the token
                 assert incoming.read(8) == b"\xc0\xcdcncrd\x01"
                 hello = self._message(incoming)
                 hello.varint()

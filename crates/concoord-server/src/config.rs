@@ -1,11 +1,12 @@
 //! The configuration of a replica.
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord::Bootstrap;
+use concoord_auth::Credentials;
 use concoord_core::durable::Snapshot;
 use concoord_core::limits;
 use concoord_core::objects;
@@ -43,6 +44,12 @@ pub struct ReplicaConfig {
     pub restore: Option<(SnapshotMetadata, Snapshot)>,
     /// The data folder of a durable replica; `None` to store the state in memory only.
     pub data_dir: Option<PathBuf>,
+    /// The file with the keys of the cluster. It is created if it does not exist.
+    pub key_file: PathBuf,
+    /// The file of the audit log; `None` to write its records to the ordinary log.
+    pub audit_log: Option<PathBuf>,
+    /// A socket that serves metrics to other hosts. It must not block.
+    pub metrics: Option<TcpListener>,
     /// The hosted objects.
     pub object: ObjectSpec,
     /// Silence after which a session expires.
@@ -150,6 +157,9 @@ impl ReplicaConfig {
             join_names: None,
             restore: None,
             data_dir: None,
+            key_file: Credentials::find(None).path(),
+            audit_log: None,
+            metrics: None,
             object,
             session_timeout: limits::SESSION_TIMEOUT,
             dead_timeout: limits::DEAD_TIMEOUT,

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use concoord_auth::Channel;
 use concoord_core::limits::{
     FRAME_BYTES_PER_SECOND_MIN, FRAME_TIMEOUT, PEER_UNREAD_BYTES_MAX, SMALL_FRAME_BYTES,
     UNREAD_BYTES_MAX, UNREAD_TIMEOUT,
@@ -53,6 +54,13 @@ pub(crate) enum ReadError {
     Frame(#[from] FrameError),
 }
 
+impl ReadError {
+    /// Returns whether the TLS handshake has failed because the two ends have different keys.
+    pub(crate) fn is_wrong_key(&self) -> bool {
+        matches!(self, Self::Socket(error) if error.kind() == io::ErrorKind::PermissionDenied)
+    }
+}
+
 /// Limits the memory for incomplete large frames of all connections of one kind.
 ///
 /// Before a connection reads the body of a large frame, it reserves the size of the whole frame.
@@ -69,6 +77,8 @@ impl FrameBudget {
 /// The reading end of a socket, with the bytes of the next frame that have arrived.
 pub(crate) struct Reader<R = OwnedReadHalf> {
     socket: R,
+    /// Decrypts what arrives. The socket of a worker has none.
+    connection: Option<Rc<Connection>>,
     /// Number of bytes received so far.
     received: Rc<Cell<u64>>,
     /// Called every second while a large frame is arriving.
@@ -82,6 +92,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     pub(crate) fn new(socket: R) -> Self {
         Self {
             socket,
+            connection: None,
             received: Rc::default(),
             on_progress: None,
             budget: None,
@@ -200,7 +211,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(ReadError::Closed));
             }
-            self.pending.extend_from_slice(buffer.filled());
+            match &self.connection {
+                Some(connection) => connection.decrypt(buffer.filled(), &mut self.pending)?,
+                None => self.pending.extend_from_slice(buffer.filled()),
+            }
             self.received.set(self.received.get() + buffer.filled().len() as u64);
             Poll::Ready(Ok(buffer.remaining() == 0))
         })
@@ -210,6 +224,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 /// The writing end of a socket, with the bytes that were not sent yet.
 pub(crate) struct Connection {
     socket: OwnedWriteHalf,
+    channel: RefCell<Channel>,
+    /// The bytes that the channel has not taken yet.
     out: RefCell<BytesMut>,
     /// Maximum bytes in `out`. The connection is closed if the other end reads too slowly.
     unread_max: Cell<usize>,
@@ -223,10 +239,11 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream) -> (Rc<Self>, Reader) {
+    pub(crate) fn new(stream: TcpStream, channel: Channel) -> (Rc<Self>, Reader) {
         let (reader, socket) = stream.into_split();
         let connection = Self {
             socket,
+            channel: channel.into(),
             out: RefCell::default(),
             unread_max: Cell::new(UNREAD_BYTES_MAX),
             is_blocked: Cell::new(false),
@@ -234,7 +251,25 @@ impl Connection {
             changed: Notify::new(),
             drain: Notify::new(),
         };
-        (Rc::new(connection), Reader::new(reader))
+        let connection = Rc::new(connection);
+        (Rc::clone(&connection), Reader { connection: Some(connection), ..Reader::new(reader) })
+    }
+
+    fn decrypt(&self, arrived: &[u8], data: &mut BytesMut) -> Result<(), ReadError> {
+        if self.closed.get() {
+            return Err(ReadError::Closed);
+        }
+        let received = self.channel.borrow_mut().receive(arrived, data);
+        // TLS may have an answer: the next step of the handshake, or an alert.
+        if self.channel.borrow().has_output() {
+            self.flush();
+        }
+        Ok(received?)
+    }
+
+    /// Returns the number of bytes that wait until the other end reads.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.out.borrow().len()
     }
 
     /// Raises the limit for unread data, because the other end is a replica.
@@ -266,8 +301,9 @@ impl Connection {
     /// Writes as much as the socket takes. The task of the connection writes the rest.
     pub(crate) fn flush(&self) {
         let mut out = self.out.borrow_mut();
-        while !out.is_empty() && !self.closed.get() {
-            match self.socket.try_write(&out) {
+        let mut channel = self.channel.borrow_mut();
+        while (!out.is_empty() || channel.has_output()) && !self.closed.get() {
+            match channel.send(&out, |bytes| self.socket.try_write(bytes)) {
                 Ok(bytes) => out.advance(bytes),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     // Wake the task of the connection once, not at each flush.

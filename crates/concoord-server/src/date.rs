@@ -35,8 +35,13 @@ pub(crate) fn in_words(seconds: u64) -> String {
 
 /// Formats milliseconds since 1970 as date and time in UTC: `2026-11-22T23:30:45Z`.
 pub(crate) fn utc(since_ms: u64) -> String {
+    format!("{:.0}", timestamp(since_ms))
+}
+
+/// Converts milliseconds since 1970.
+pub(crate) fn timestamp(since_ms: u64) -> Timestamp {
     let since_ms = i64::try_from(since_ms).unwrap_or(i64::MAX);
-    format!("{:.0}", Timestamp::from_millisecond(since_ms).unwrap_or(Timestamp::MAX))
+    Timestamp::from_millisecond(since_ms).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]

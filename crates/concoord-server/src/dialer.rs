@@ -5,12 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use concoord_auth::{Channel, ClusterKey, Identity, Token};
 use concoord_core::limits::HELLO_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
+use crate::access::{Authenticator, ReplicaKeys, Source};
 use crate::connection::{Connection, ReadError, Reader};
 use crate::replica_handle::ReplicaHandle;
 
@@ -31,6 +33,11 @@ pub(crate) enum DialError {
     Read(#[from] ReadError),
     #[error("no answer within {DIAL_TIMEOUT:?}")]
     NoAnswer,
+    #[error(
+        "it has none of this replica's keys; to copy the key of the cluster, run on a member: \
+         `concoord key show | ssh HOST concoord key add`"
+    )]
+    NoCommonKey,
     #[error("it answers as {0:?}")]
     Welcome(Box<Welcome>),
     #[error("it reports that it has received {0} bytes of the snapshot")]
@@ -44,7 +51,7 @@ impl DialError {
         match self {
             Self::Socket(error) => Some(error.kind() == io::ErrorKind::ConnectionRefused),
             Self::NoAnswer => Some(false),
-            Self::Read(_) | Self::Welcome(_) | Self::Partial(_) => None,
+            Self::Read(_) | Self::NoCommonKey | Self::Welcome(_) | Self::Partial(_) => None,
         }
     }
 }
@@ -52,9 +59,10 @@ impl DialError {
 /// Sends a hello to a replica, and returns its welcome with both ends of the connection.
 pub(crate) async fn greet(
     stream: TcpStream,
+    channel: Channel,
     hello: &Hello,
 ) -> Result<(Rc<Connection>, Reader, Welcome), ReadError> {
-    let (connection, mut reader) = Connection::new(stream);
+    let (connection, mut reader) = Connection::new(stream, channel);
     connection.push_bytes(&PREAMBLE);
     connection.push(hello);
     connection.drained().await?;
@@ -68,11 +76,18 @@ pub(crate) struct Dialer {
     /// firewall or a test that filters by address treats both directions alike.
     source: IpAddr,
     replica: ReplicaHandle,
+    keys: Rc<ReplicaKeys>,
+    authenticator: Rc<Authenticator>,
 }
 
 impl Dialer {
-    pub(crate) const fn new(source: IpAddr, replica: ReplicaHandle) -> Self {
-        Self { source, replica }
+    pub(crate) const fn new(
+        source: IpAddr,
+        replica: ReplicaHandle,
+        keys: Rc<ReplicaKeys>,
+        authenticator: Rc<Authenticator>,
+    ) -> Self {
+        Self { source, replica, keys, authenticator }
     }
 
     /// Connects to that address and exchanges hello and welcome.
@@ -92,8 +107,22 @@ impl Dialer {
         address: SocketAddr,
         purpose: Purpose,
     ) -> Result<(Rc<Connection>, Reader, Welcome), DialError> {
-        let stream = self.connect(address).await?;
-        Ok(greet(stream, &Hello::Peer(self.replica.hello(purpose))).await?)
+        // Try each key: the peer may have missed a key rotation.
+        let keys: Vec<ClusterKey> = self.keys.ring().keys().cloned().collect();
+        for key in keys {
+            let token = Token::sign(&key, &Identity::Replica).expect("this identity is valid");
+            let stream = self.connect(address).await?;
+            let hello = Hello::Peer(self.replica.hello(purpose));
+            let greeted = greet(stream, Channel::tls_client(&token), &hello).await;
+            if greeted.as_ref().is_err_and(ReadError::is_wrong_key) {
+                continue;
+            }
+            let (connection, reader, welcome) = greeted?;
+            let source = Source::Host(address.ip());
+            self.authenticator.track(&connection, Identity::Replica, source, key.public());
+            return Ok((connection, reader, welcome));
+        }
+        Err(DialError::NoCommonKey)
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {

@@ -12,28 +12,32 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
+use concoord_auth::KeyFileError;
 use concoord_core::durable::{Recovered, Snapshot};
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::object::Interface;
 use concoord_core::objects;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::snapshot::SnapshotMetadata;
-use concoord_core::view::{Member, ReplicaId};
+use concoord_core::view::{Member, ReplicaId, Role, View};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
+use crate::access::{AuditLog, Authenticator, ReplicaKeys};
 use crate::clients::Clients;
 use crate::config::{
     ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ObjectSpec, ReplicaConfig,
     TICK, WorkerSpec,
 };
 use crate::date::wall_ms;
+use crate::dialer::Dialer;
 use crate::dns_publishers::DnsPublishers;
 use crate::fail_point::{before_action, maybe_abort};
 use crate::inbox::Inbox;
-use crate::listener::{self, Listener};
+use crate::listener::{Acceptor, Listener};
 use crate::peers::Peers;
 use crate::process_watch::{ProcessWatch, own_process};
 use crate::replica_handle::ReplicaHandle;
@@ -61,6 +65,9 @@ pub enum RunError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The key file can't be used.
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
     /// The object could not be loaded.
     #[error(transparent)]
     Object(#[from] LoadError),
@@ -103,17 +110,16 @@ pub async fn run(
 ) -> Result<String, RunError> {
     config.check()?;
     raise_file_limit();
-    let listener = Rc::new(Listener::new(listener, config.advertise)?);
+    let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
     let mut bootstrap = config.bootstrap.clone();
     // Only the first incarnation restores the backup. Later ones join an existing cluster.
     let mut restore = config.restore.take();
     let mut disk = Disk::default();
-    let dns = Rc::new(DnsPublishers::start(&mut config)?);
     loop {
         let driver = tokio::select! {
-            driver = Driver::start(&listener, &config, &dns, &mut disk, bootstrap, restore.take()) => driver?,
+            driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
         match driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await {
@@ -124,6 +130,56 @@ pub async fn run(
                 bootstrap = addresses;
             }
         }
+    }
+}
+
+/// The sockets, keys and DNS records of a replica. They outlive its incarnations.
+struct Endpoint {
+    listener: Rc<Listener>,
+    keys: Rc<ReplicaKeys>,
+    audit: Rc<AuditLog>,
+    dns: Rc<DnsPublishers>,
+}
+
+impl Endpoint {
+    fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
+        let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
+        let listener = Rc::new(Listener::new(tcp, metrics, config.advertise)?);
+        let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise)?);
+        let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
+        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })
+    }
+
+    /// Connects an incarnation to the network. The task accepts connections.
+    fn attach(
+        &self,
+        replica: &ReplicaHandle,
+        inbox: &Inbox,
+    ) -> io::Result<(Rc<Clients>, Peers, Task)> {
+        let Self { listener, keys, audit, dns } = self;
+        let authenticator =
+            Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
+        let first_id = random()? >> 1;
+        let clients = Rc::new(Clients::new(
+            first_id,
+            replica.clone(),
+            inbox.clone(),
+            dns.clone(),
+            keys.clone(),
+            audit.clone(),
+        ));
+        let source = listener.local_addr()?.ip();
+        let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
+        let peers = Peers::new(dialer, replica.clone(), inbox.clone());
+        let acceptor = Rc::new(Acceptor {
+            listener: listener.clone(),
+            keys: keys.clone(),
+            authenticator,
+            audit: audit.clone(),
+            clients: clients.clone(),
+            peers: peers.incoming(),
+        });
+        Ok((clients, peers, Task::spawn(acceptor.run())))
     }
 }
 
@@ -219,21 +275,20 @@ struct Driver {
     processes: ProcessWatch,
     worker: Option<Worker>,
     dns: Rc<DnsPublishers>,
+    audit: Rc<AuditLog>,
     started: Instant,
-    _listener: Task,
+    _acceptor: Task,
     _name_lookup: Option<Task>,
 }
 
 impl Driver {
     async fn start(
-        listener: &Rc<Listener>,
+        endpoint: &Endpoint,
         config: &ReplicaConfig,
-        dns: &Rc<DnsPublishers>,
         disk: &mut Disk,
         mut bootstrap: Vec<SocketAddr>,
         restore: Option<(SnapshotMetadata, Snapshot)>,
     ) -> Result<Self, RunError> {
-        let source = listener.local_addr()?.ip();
         let process = own_process().filter(|_| !config.hides_process);
         // The tasks that start here post events, which the first turn handles.
         let inbox = Inbox::default();
@@ -260,7 +315,7 @@ impl Driver {
             durable: disk.0.is_some(),
             learner: config.learner,
             witness: hosting.witness.is_some(),
-            domain: dns.domain.clone(),
+            domain: endpoint.dns.domain.clone(),
             ..Member::new(disk.replica_id()?, config.advertise)
         };
         let core = Config { bootstrap, restore, fingerprint, ..core_config(config, member)? };
@@ -271,12 +326,8 @@ impl Driver {
 
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
-        let first_id = random()? >> 1;
-        let clients =
-            Rc::new(Clients::new(first_id, handle.clone(), inbox.clone(), Rc::clone(dns)));
-        let mut peers = Peers::new(source, handle.clone(), inbox.clone());
+        let (clients, mut peers, acceptor) = endpoint.attach(&handle, &inbox)?;
         peers.follow(&replica.borrow().contacts());
-        let accept = listener::accept(Rc::clone(listener), Rc::clone(&clients), peers.incoming());
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
         Ok(Self {
@@ -286,9 +337,10 @@ impl Driver {
             processes: ProcessWatch::new(process, inbox.clone()),
             inbox,
             worker,
-            dns: Rc::clone(dns),
+            dns: Rc::clone(&endpoint.dns),
+            audit: Rc::clone(&endpoint.audit),
             started: Instant::now(),
-            _listener: Task::spawn(accept),
+            _acceptor: acceptor,
             _name_lookup: lookup,
         })
     }
@@ -424,7 +476,7 @@ impl Driver {
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot);
             }
-            Action::View(_) => {}
+            Action::View(view) => self.audit.change("members", &members_as_json(&view)),
             Action::NewCluster(cluster) => {
                 tracing::info!("NEW CLUSTER {cluster} in {}", disk.location());
             }
@@ -473,7 +525,10 @@ fn create_replica(
 /// Returns the configuration of the core, without replicas to join and without a state to restore.
 fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
     let worker = &config.object.worker;
+    let mut session_secret = [0; 32];
+    getrandom::fill(&mut session_secret).map_err(io::Error::other)?;
     Ok(Config {
+        session_secret,
         member,
         bootstrap: Vec::new(),
         restore: None,
@@ -556,6 +611,13 @@ fn check_backup(
         )));
     }
     Ok(snapshot)
+}
+
+fn members_as_json(view: &View) -> Json {
+    let members = view.members.iter().map(|(Member { id, address, .. }, role)| {
+        json!({ "id": id.to_string(), "address": address, "voter": *role == Role::Voter })
+    });
+    members.collect()
 }
 
 fn log(level: tracing::Level, text: &str) {

@@ -1,7 +1,11 @@
 //! The HTTP endpoints of a replica: liveness, readiness and metrics.
+//!
+//! HTTP clients are not authenticated. So other hosts learn only whether the replica is alive and
+//! ready, unless the operator has opened a port for metrics.
 
 use std::convert::Infallible;
 use std::fs;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,14 +13,15 @@ use concoord_core::protocol::Status;
 use concoord_core::view::RemovalReason;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::http::uri::Authority;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::param::page_size;
 use rustix::time::{ClockId, clock_gettime};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::date::is_recent;
 
@@ -28,11 +33,46 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 type Reply = Response<Full<Bytes>>;
 
+/// Who is at the other end of an HTTP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// Another host, at the replica's port.
+    OtherHost,
+    /// A program of this host, at the replica's port. It may be a browser.
+    SameHost,
+    /// Any program, at the port of `--metrics`.
+    Monitoring,
+}
+
+impl Audience {
+    /// Returns whether a request with this `Host` header may see metrics and reasons.
+    fn sees_details(self, host: Option<&HeaderValue>) -> bool {
+        match self {
+            Self::OtherHost => false,
+            // A web page can make its own name resolve to this host (DNS rebinding). The browser then
+            // sends that name.
+            Self::SameHost => host.is_none_or(is_address_or_localhost),
+            Self::Monitoring => true,
+        }
+    }
+}
+
+fn is_address_or_localhost(host: &HeaderValue) -> bool {
+    let Ok(authority) = Authority::try_from(host.as_bytes()) else { return false };
+    let name = authority.host().trim_matches(['[', ']']);
+    name == "localhost" || name.parse::<IpAddr>().is_ok()
+}
+
 /// Serves an HTTP connection until it ends. `status` returns the current status, which may lack its
 /// digest.
-pub(crate) async fn serve(stream: TcpStream, status: impl Fn() -> Status) {
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    audience: Audience,
+    status: impl Fn() -> Status,
+) {
     let service = service_fn(|request: Request<Incoming>| {
-        let reply = answer(request.method(), request.uri().path(), &status);
+        let sees_details = audience.sees_details(request.headers().get(HOST));
+        let reply = answer(request.method(), request.uri().path(), sees_details, &status);
         async { Ok::<_, Infallible>(reply) }
     });
     let connection = http1::Builder::new()
@@ -46,7 +86,12 @@ pub(crate) async fn serve(stream: TcpStream, status: impl Fn() -> Status) {
 }
 
 /// Returns the reply to a request. For HEAD, the server removes the body.
-fn answer(method: &Method, path: &str, status: impl FnOnce() -> Status) -> Reply {
+fn answer(
+    method: &Method,
+    path: &str,
+    sees_details: bool,
+    status: impl FnOnce() -> Status,
+) -> Reply {
     if ![Method::GET, Method::HEAD].contains(method) {
         let mut reply = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
         reply.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -54,7 +99,15 @@ fn answer(method: &Method, path: &str, status: impl FnOnce() -> Status) -> Reply
     }
     match path {
         "/livez" => text(StatusCode::OK, "ok\n"),
-        "/readyz" => ready(&status()),
+        "/readyz" if sees_details => ready(&status()),
+        "/readyz" => match status().ready {
+            true => text(StatusCode::OK, "ok\n"),
+            false => text(StatusCode::SERVICE_UNAVAILABLE, "unavailable\n"),
+        },
+        "/" | "/metrics" if !sees_details => text(
+            StatusCode::FORBIDDEN,
+            "forbidden; `--metrics ADDRESS:PORT` opens a port for this\n",
+        ),
         "/metrics" => text(StatusCode::OK, metrics(&status())),
         "/" => {
             let Status { class, replica, .. } = status();
@@ -227,7 +280,7 @@ mod tests {
     }
 
     fn code(method: &Method, path: &str) -> u16 {
-        answer(method, path, || status(true)).status().as_u16()
+        answer(method, path, true, || status(true)).status().as_u16()
     }
 
     #[test]
@@ -242,8 +295,20 @@ mod tests {
 
     #[test]
     fn replica_that_is_not_ready_is_alive() {
-        assert_eq!(answer(&Method::GET, "/livez", || status(false)).status(), 200);
-        assert_eq!(answer(&Method::GET, "/readyz", || status(false)).status(), 503);
+        assert_eq!(answer(&Method::GET, "/livez", true, || status(false)).status(), 200);
+        assert_eq!(answer(&Method::GET, "/readyz", true, || status(false)).status(), 503);
+    }
+
+    #[test]
+    fn only_monitoring_and_programs_of_this_host_see_details() {
+        for (host, is_local) in
+            [("127.0.0.1:1", true), ("[::1]:1", true), ("localhost", true), ("evil.example", false)]
+        {
+            let host = HeaderValue::from_static(host);
+            assert_eq!(Audience::SameHost.sees_details(Some(&host)), is_local);
+            assert!(!Audience::OtherHost.sees_details(Some(&host)));
+            assert!(Audience::Monitoring.sees_details(Some(&host)));
+        }
     }
 
     #[test]

@@ -10,8 +10,10 @@
 //! inbox. The driver passes all events to the replica, which then takes one turn, and performs the
 //! actions that the turn returned. Each socket gets its messages in one write.
 //!
-//! The replica itself is in `concoord_core`, which does no I/O. All decisions are made there.
+//! The replica itself is in `concoord_core`, which does no I/O. It makes all decisions about the
+//! replicated state. The server decides only who may talk to it (`access`).
 
+mod access;
 pub mod cli;
 mod clients;
 pub mod config;
@@ -21,7 +23,9 @@ mod dialer;
 mod dns_publishers;
 mod driver;
 mod fail_point;
-mod http_endpoints;
+// Public for its fuzz target.
+#[doc(hidden)]
+pub mod http_endpoints;
 mod inbox;
 mod journal;
 mod listener;

@@ -1,28 +1,39 @@
 //! Accepts connections of clients, peers and HTTP clients.
 //!
-//! The first byte of a connection tells the protocol. Clients and peers then send a hello. With it,
-//! the listener passes the connection to [`Clients`] or [`IncomingPeers`]. It owns the tasks that
-//! serve the connections.
+//! A new connection is a *stranger* until it has sent a valid token and a hello. Then the acceptor
+//! passes it to [`Clients`] or [`IncomingPeers`]. HTTP connections remain strangers.
+//!
+//! Strangers must not be able to use up the connections. If there are too many, the acceptor closes
+//! the oldest stranger of the source that has the most.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord::listen_on_same_host;
+use concoord::transport::listen_on_same_host;
+use concoord_auth::{Channel, Identity};
 use concoord_core::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
 use concoord_core::protocol::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::task::{AbortHandle, JoinError, JoinSet, yield_now};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
+use crate::access::{AuditLog, Authenticator, Denial, ReplicaKeys, Source};
 use crate::clients::Clients;
 use crate::connection::{Connection, ReadError, Reader};
-use crate::http_endpoints;
+use crate::http_endpoints::{self, Audience};
 use crate::peers::IncomingPeers;
+
+/// Maximum number of strangers. Each may take about 100 KiB during its TLS handshake.
+const STRANGERS_MAX: usize = 2048;
+
+/// How often open connections are checked for revoked tokens and exceeded quotas.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// File descriptors that are not used for accepted connections: they are for files, the worker,
 /// connections to peers and the name server.
@@ -30,7 +41,7 @@ const SPARE_FILES: usize = 512;
 
 /// Connections that are accepted beyond the maximum. Clients among them learn why they are refused,
 /// and peers are served: clients must not be able to cut replicas off.
-const SPARE_CONNECTIONS: usize = 64;
+const SPARE_CONNECTIONS: usize = 128;
 
 /// Pause when no connection can be accepted, because file descriptors or memory have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -46,6 +57,8 @@ pub(crate) struct Listener {
     tcp: TcpListener,
     /// For clients of this host. They use TCP if there is none.
     same_host: Option<UnixListener>,
+    /// For `--metrics`.
+    metrics: Option<TcpListener>,
     /// The address that clients know.
     address: SocketAddr,
 }
@@ -53,16 +66,20 @@ pub(crate) struct Listener {
 impl Listener {
     /// Also listens for clients of the same host. If `tcp` listens on all addresses of the host,
     /// these clients use the `advertised` one.
-    pub(crate) fn new(tcp: TcpListener, advertised: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn new(
+        tcp: TcpListener,
+        metrics: Option<TcpListener>,
+        advertised: SocketAddr,
+    ) -> io::Result<Self> {
         let mut address = tcp.local_addr()?;
         if address.ip().is_unspecified() {
             address = advertised;
         }
         let same_host = listen_on_same_host(address).and_then(UnixListener::from_std);
         if let Err(error) = &same_host {
-            tracing::warn!("clients of this host use TCP, which is slower: {error}");
+            tracing::warn!("clients of this host use TLS, so they need a key or token: {error}");
         }
-        Ok(Self { tcp, same_host: same_host.ok(), address })
+        Ok(Self { tcp, same_host: same_host.ok(), metrics, address })
     }
 
     /// Returns the address at which other hosts connect.
@@ -70,31 +87,41 @@ impl Listener {
         self.tcp.local_addr()
     }
 
-    /// Waits for a connection. Returns it with the address of the other end.
-    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let same_host = async {
-            match &self.same_host {
-                Some(listener) => listener.accept().await,
-                None => std::future::pending().await,
+    /// Waits for a connection.
+    async fn accept(&self) -> io::Result<Accepted> {
+        let (accepted, is_for_metrics) = tokio::select! {
+            accepted = self.tcp.accept() => (accepted, false),
+            Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
+            Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
+                let (stream, _) = accepted?;
+                let source = Source::User(stream.peer_cred()?.uid());
+                // All streams are read and written alike, so the rest needs only one type.
+                let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
+                return Ok(Accepted { stream, source, is_for_metrics: false });
             }
         };
-        tokio::select! {
-            accepted = self.tcp.accept() => {
-                let (stream, from) = accepted?;
-                if let Err(error) = set_options(&stream) {
-                    tracing::debug!("{from} has closed its connection: {error}");
-                }
-                Ok((stream, from))
-            }
-            accepted = same_host => {
-                let (stream, _) = accepted?;
-                // All streams are read and written alike, so the rest needs only one type.
-                let stream = OwnedFd::from(stream.into_std()?);
-                let stream = TcpStream::from_std(stream.into())?;
-                Ok((stream, self.address))
-            }
+        let (stream, from) = accepted?;
+        if let Err(error) = set_options(&stream) {
+            tracing::debug!("{from} has closed its connection: {error}");
         }
+        Ok(Accepted { stream, source: Source::Host(from.ip().to_canonical()), is_for_metrics })
     }
+}
+
+/// A connection that has sent nothing yet.
+struct Accepted {
+    stream: TcpStream,
+    source: Source,
+    is_for_metrics: bool,
+}
+
+/// A connection that has sent a valid token and its hello.
+struct Authenticated {
+    connection: Rc<Connection>,
+    reader: Reader,
+    identity: Identity,
+    source: Source,
+    hello: Hello,
 }
 
 fn set_options(stream: &TcpStream) -> io::Result<()> {
@@ -102,31 +129,161 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)
 }
 
-/// Accepts connections until it is dropped. Then the accepted connections end, too.
-pub(crate) async fn accept(listener: Rc<Listener>, clients: Rc<Clients>, peers: Rc<IncomingPeers>) {
-    let mut connections = JoinSet::new();
-    let max = connections_max(getrlimit(Resource::Nofile).current);
-    loop {
-        tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, from)) if connections.len() < max + SPARE_CONNECTIONS => {
-                    let is_full = connections.len() >= max;
-                    let clients = Rc::clone(&clients);
-                    let peers = Rc::clone(&peers);
-                    connections.spawn_local(serve(clients, peers, stream, from, is_full));
+/// Takes new connections through the handshake, and owns the tasks that serve them.
+pub(crate) struct Acceptor {
+    pub(crate) listener: Rc<Listener>,
+    pub(crate) keys: Rc<ReplicaKeys>,
+    pub(crate) authenticator: Rc<Authenticator>,
+    pub(crate) audit: Rc<AuditLog>,
+    pub(crate) clients: Rc<Clients>,
+    pub(crate) peers: Rc<IncomingPeers>,
+}
+
+impl Acceptor {
+    /// Accepts connections until it is dropped. Then the accepted connections end, too.
+    pub(crate) async fn run(self: Rc<Self>) {
+        let mut strangers = Strangers::default();
+        let mut served = JoinSet::new();
+        let max = connections_max(getrlimit(Resource::Nofile).current);
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                // New connections come last, so that a flood of them delays nothing else.
+                biased;
+                _ = checks.tick() => {
+                    self.authenticator.tick();
+                    self.clients.tick();
+                    self.audit.tick();
+                    strangers.forget_finished();
                 }
-                Ok((_, from)) => tracing::debug!("{from} is refused: too many connections"),
-                Err(error) => {
-                    tracing::warn!("a connection can't be accepted: {error}");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            },
-            Some(ended) = connections.join_next() => {
-                // The panic of one task must not end the other connections.
-                if let Err(error) = ended {
-                    tracing::error!("a connection's task failed, please report this: {error}");
-                }
+                Some(ended) = served.join_next() => ended.unwrap_or_else(|error| report(&error)),
+                Some(ended) = strangers.tasks.join_next() => match ended {
+                    Ok(Some(known)) => drop(served.spawn_local(Rc::clone(&self).serve(known, max))),
+                    Ok(None) => {}
+                    Err(error) => report(&error),
+                },
+                accepted = self.listener.accept() => match accepted {
+                    Ok(accepted) => {
+                        let room = (max + SPARE_CONNECTIONS).saturating_sub(served.len());
+                        if strangers.tasks.len() >= room.min(STRANGERS_MAX) {
+                            strangers.evict_one();
+                            // The task closes its socket when it runs next.
+                            yield_now().await;
+                        }
+                        strangers.add(accepted.source, Rc::clone(&self).handshake(accepted));
+                    }
+                    Err(error) => {
+                        tracing::warn!("a connection can't be accepted: {error}");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                },
             }
+        }
+    }
+
+    /// Serves a stranger. Returns the connection if it identifies itself in time.
+    async fn handshake(self: Rc<Self>, accepted: Accepted) -> Option<Authenticated> {
+        let Accepted { stream, source, is_for_metrics } = accepted;
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let first = timeout_at(deadline, first_byte(&stream)).await.ok()?.ok()?;
+        let channel = match source {
+            Source::User(_) => Channel::default(),
+            // All HTTP methods begin with a capital letter. TLS begins with 0x16.
+            Source::Host(ip) if is_for_metrics || first.is_ascii_uppercase() => {
+                let audience = if is_for_metrics {
+                    Audience::Monitoring
+                } else if ip.is_loopback() || ip == self.listener.address.ip() {
+                    Audience::SameHost
+                } else {
+                    Audience::OtherHost
+                };
+                http_endpoints::serve(stream, audience, || self.clients.status()).await;
+                return None;
+            }
+            Source::Host(_) => self.keys.channel(),
+        };
+        timeout_at(deadline, self.authenticate(stream, channel, source)).await.ok()?
+    }
+
+    async fn authenticate(
+        &self,
+        stream: TcpStream,
+        channel: Channel,
+        source: Source,
+    ) -> Option<Authenticated> {
+        let (connection, mut reader) = Connection::new(stream, channel);
+        let identity = self.authenticator.authenticate(&connection, &mut reader, source).await?;
+        match read_hello(&mut reader).await {
+            Ok(hello) => {
+                return Some(Authenticated { connection, reader, identity, source, hello });
+            }
+            Err(HelloError::Version(version)) => {
+                tracing::debug!("{source} uses version {version} of the protocol");
+                connection.send(&Welcome::Refused(other_version(version)));
+            }
+            Err(error) => tracing::debug!("{source} sent no valid hello: {error}"),
+        }
+        None
+    }
+
+    /// Serves a client or a peer.
+    async fn serve(self: Rc<Self>, authenticated: Authenticated, connections_max: usize) {
+        let Authenticated { connection, reader, identity, source, hello } = authenticated;
+        match hello {
+            Hello::Client(mut hello) => {
+                hello.origin.address = Some(match source {
+                    Source::Host(ip) => ip,
+                    Source::User(_) => self.listener.address.ip(),
+                });
+                self.clients
+                    .serve(connection, reader, hello, (identity, source), connections_max)
+                    .await;
+            }
+            Hello::Peer(hello) if identity == Identity::Replica => {
+                self.peers.serve(connection, reader, hello).await;
+            }
+            Hello::Peer(_) => {
+                let reason = Denial::NotReplica.to_string();
+                self.audit.refusal("connection_refused", Some(&identity), source, &reason);
+                connection.send(&Welcome::Denied(reason));
+            }
+        }
+    }
+}
+
+/// Logs the panic of a connection's task. It must not end the other connections.
+fn report(error: &JoinError) {
+    if error.is_panic() {
+        tracing::error!("a connection's task failed, please report this: {error}");
+    }
+}
+
+/// The tasks of the connections that have not identified themselves.
+#[derive(Default)]
+struct Strangers {
+    tasks: JoinSet<Option<Authenticated>>,
+    /// The oldest task of each source comes first.
+    by_source: BTreeMap<Source, VecDeque<AbortHandle>>,
+}
+
+impl Strangers {
+    fn add(&mut self, source: Source, task: impl Future<Output = Option<Authenticated>> + 'static) {
+        self.by_source.entry(source).or_default().push_back(self.tasks.spawn_local(task));
+    }
+
+    fn forget_finished(&mut self) {
+        self.by_source.retain(|_, tasks| {
+            tasks.retain(|task| !task.is_finished());
+            !tasks.is_empty()
+        });
+    }
+
+    fn evict_one(&mut self) {
+        self.forget_finished();
+        let most = self.by_source.values_mut().max_by_key(|tasks| tasks.len());
+        if let Some(oldest) = most.and_then(VecDeque::pop_front) {
+            oldest.abort();
         }
     }
 }
@@ -135,66 +292,6 @@ pub(crate) async fn accept(listener: Rc<Listener>, clients: Rc<Clients>, peers: 
 fn connections_max(files: Option<u64>) -> usize {
     let files = files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX));
     files.saturating_sub(SPARE_FILES).max(files / 2).min(CONNECTIONS_MAX)
-}
-
-/// The protocol of a connection, according to its first byte.
-#[derive(Debug, PartialEq, Eq)]
-enum Protocol {
-    Frames,
-    Http,
-    Unknown,
-}
-
-impl Protocol {
-    fn of(first: u8) -> Self {
-        match first {
-            first if first == PREAMBLE[0] => Self::Frames,
-            // All HTTP methods begin with a capital letter. TLS begins with 0x16.
-            b'A'..=b'Z' => Self::Http,
-            _ => Self::Unknown,
-        }
-    }
-}
-
-/// Serves a connection. The client has limited time to identify itself. `is_full` means that there
-/// are too many connections for another client.
-async fn serve(
-    clients: Rc<Clients>,
-    peers: Rc<IncomingPeers>,
-    stream: TcpStream,
-    from: SocketAddr,
-    is_full: bool,
-) {
-    let protocol = match timeout(HANDSHAKE_TIMEOUT, first_byte(&stream)).await {
-        Ok(Ok(first)) => Protocol::of(first),
-        Ok(Err(error)) => return tracing::debug!("{from} left without sending data: {error}"),
-        Err(_) => return tracing::debug!("{from} sent no data in time"),
-    };
-    match protocol {
-        Protocol::Http if !is_full => http_endpoints::serve(stream, || clients.status()).await,
-        Protocol::Http => {}
-        Protocol::Unknown => tracing::debug!("{from} speaks neither ConCoord nor HTTP"),
-        Protocol::Frames => {
-            let (connection, mut reader) = Connection::new(stream);
-            match timeout(HANDSHAKE_TIMEOUT, read_hello(&mut reader)).await {
-                Ok(Ok(Hello::Client(_))) if is_full => {
-                    let reason = "this replica has reached its maximum number of connections";
-                    connection.send(&Welcome::NotYet(reason.into()));
-                }
-                Ok(Ok(Hello::Client(mut hello))) => {
-                    hello.origin.address = Some(from.ip().to_canonical());
-                    clients.serve(connection, reader, hello).await;
-                }
-                Ok(Ok(Hello::Peer(hello))) => peers.serve(connection, reader, hello).await,
-                Ok(Err(HelloError::Version(version))) => {
-                    tracing::debug!("{from} uses version {version} of the protocol");
-                    connection.send(&Welcome::Refused(other_version(version)));
-                }
-                Ok(Err(error)) => tracing::debug!("{from} sent no valid hello: {error}"),
-                Err(_) => tracing::debug!("{from} did not complete its hello in time"),
-            }
-        }
-    }
 }
 
 async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
@@ -250,17 +347,5 @@ mod tests {
         assert_eq!(connections_max(Some(1 << 20)), CONNECTIONS_MAX);
         assert_eq!(connections_max(Some(4096)), 4096 - SPARE_FILES);
         assert_eq!(connections_max(Some(256)), 128);
-    }
-
-    #[test]
-    fn first_byte_tells_the_protocol() {
-        assert_eq!(Protocol::of(PREAMBLE[0]), Protocol::Frames);
-        for method in ["GET", "HEAD", "POST", "OPTIONS", "DELETE"] {
-            assert_eq!(Protocol::of(method.as_bytes()[0]), Protocol::Http);
-        }
-        // TLS begins with 0x16.
-        for first in [0x16, 0x00, 0xff, b'g', b'\n'] {
-            assert_eq!(Protocol::of(first), Protocol::Unknown);
-        }
     }
 }

@@ -11,7 +11,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use concoord_core::durable::Snapshot;
@@ -40,13 +40,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// `source` is the local address of outgoing connections.
-    pub(crate) fn new(source: IpAddr, replica: ReplicaHandle, inbox: Inbox) -> Self {
-        let outgoing = OutgoingPeers {
-            dialer: Dialer::new(source, replica.clone()),
-            inbox: inbox.clone(),
-            streams: RefCell::default(),
-        };
+    pub(crate) fn new(dialer: Dialer, replica: ReplicaHandle, inbox: Inbox) -> Self {
+        let outgoing = OutgoingPeers { dialer, inbox: inbox.clone(), streams: RefCell::default() };
         let incoming = IncomingPeers {
             replica,
             snapshots: SnapshotReceiver::new(inbox.clone()),
@@ -171,10 +166,17 @@ impl OutgoingPeers {
                 if let Some(refused) = ended.as_ref().err().and_then(DialError::is_refusal) {
                     self.inbox.post(Event::Unreached(address, refused));
                 }
+                let has_other_keys = matches!(ended, Err(DialError::NoCommonKey));
                 let error = ended.map_or_else(|error| error.to_string(), |()| String::new());
                 // Log each error once, not at every attempt.
-                if error != last_error && !error.is_empty() {
+                if error != last_error && has_other_keys {
+                    tracing::warn!("no connection to {address}: {error}");
+                } else if error != last_error && !error.is_empty() {
                     tracing::debug!("no connection to {address}: {error}");
+                }
+                if has_other_keys {
+                    // An operator may wait for this replica to join.
+                    self.inbox.post(Event::Welcomed(address, Welcome::Denied(error.clone())));
                 }
                 last_error = error;
             }

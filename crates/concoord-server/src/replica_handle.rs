@@ -1,4 +1,4 @@
-//! What tasks ask the replica between two turns: greetings and its status.
+//! What tasks ask the replica between two turns: greetings, its status, and facts for access control.
 //!
 //! They need the answer at once. Everything else reaches the replica as an event in the
 //! [`Inbox`]. Only the driver gives the replica turns.
@@ -6,9 +6,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use concoord_core::call::{Access, Call};
 use concoord_core::protocol::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_core::replica::Replica;
+use jiff::Timestamp;
 
+use crate::date::timestamp;
 use crate::inbox::Inbox;
 
 /// A handle to the replica of one driver. See the methods of [`Replica`] with the same names.
@@ -35,6 +38,18 @@ impl ReplicaHandle {
 
     pub(crate) fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
         self.replica.borrow().answer_client_hello(hello)
+    }
+
+    pub(crate) fn access(&self, call: &Call) -> Access {
+        self.replica.borrow().access(call)
+    }
+
+    pub(crate) fn revoked_at(&self, client_name: &str) -> Option<Timestamp> {
+        self.replica.borrow().revoked_at(client_name).map(timestamp)
+    }
+
+    pub(crate) fn session_secret(&self) -> Option<[u8; 32]> {
+        self.replica.borrow().session_secret()
     }
 
     pub(crate) fn is_joining(&self) -> bool {

@@ -1,10 +1,13 @@
 //! Parses the text that tells a client where its cluster is:
-//! `"name, host:port?dns=ADDRESS"`.
+//! `"name, host:port?key=FILE&dns=ADDRESS"`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
+
+use concoord_auth::{Credentials, contains_secret};
 
 use crate::Error;
 use crate::names::{self, DNS_PORT, parse_name};
@@ -38,6 +41,7 @@ pub struct Bootstrap {
     pub(crate) endpoints: Vec<Endpoint>,
     /// The DNS servers to ask; empty for those of this host.
     pub(crate) servers: Vec<SocketAddr>,
+    pub(crate) credentials: Credentials,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +56,11 @@ pub(crate) enum Endpoint {
 
 impl Bootstrap {
     fn parse_with(text: &str, variable: Option<&str>) -> Result<Self, Error> {
+        // Messages and pickled proxies contain the bootstrap, so it must contain no secret.
+        if contains_secret(text) {
+            let what = "`?key=` takes the path of a file, not the key or token itself";
+            return Err(Error::Bootstrap(what.into()));
+        }
         let (text, options) = match text.split_once('?') {
             Some((text, options)) => (text, Some(options)),
             None => (text, None),
@@ -68,14 +77,31 @@ impl Bootstrap {
                 format!("{} addresses are given, {ENDPOINTS_MAX} is the maximum", endpoints.len());
             return Err(Error::Bootstrap(what));
         }
-        let servers = match (options, variable) {
-            (Some(options), _) => parse_options(options)?,
-            (None, Some(list)) if !list.trim().is_empty() => {
-                parse_servers(DNS_SERVERS_VARIABLE, list)?
+        let mut dns = variable
+            .filter(|list| !list.trim().is_empty())
+            .map(|list| (DNS_SERVERS_VARIABLE, list));
+        let mut key_file = None;
+        for option in options.into_iter().flat_map(|options| options.split('&')) {
+            match option.split_once('=') {
+                Some(("dns", list)) => dns = Some(("?dns=", list)),
+                Some(("key", path)) if !path.is_empty() => key_file = Some(Path::new(path)),
+                _ => {
+                    let known = "use ?dns=ADDRESS:PORT, ?key=FILE, or both joined by &";
+                    return Err(Error::Bootstrap(format!("'?{option}' is not an option: {known}")));
+                }
             }
-            (None, _) => Vec::new(),
+        }
+        let servers = match dns {
+            Some((source, list)) => parse_servers(source, list)?,
+            None => Vec::new(),
         };
-        Ok(Self { endpoints, servers })
+        Ok(Self { endpoints, servers, credentials: Credentials::find(key_file) })
+    }
+
+    /// Returns where the key or token of the client is.
+    #[must_use]
+    pub const fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// Returns whether the bootstrap contains domain names.
@@ -138,7 +164,7 @@ impl Bootstrap {
 impl FromStr for Bootstrap {
     type Err = Error;
 
-    /// Parses the text. Takes the DNS servers from the environment if the text has none.
+    /// Parses the text. Takes DNS servers and key file from the environment if the text has none.
     fn from_str(text: &str) -> Result<Self, Error> {
         Self::parse_with(text, std::env::var(DNS_SERVERS_VARIABLE).ok().as_deref())
     }
@@ -181,15 +207,6 @@ fn parse_ip(text: &str, port: u16) -> Option<SocketAddr> {
     ip.parse::<Ipv6Addr>().ok()?;
     // Only the system knows the index of the interface. It does not ask the DNS for an address.
     (text, port).to_socket_addrs().ok()?.next()
-}
-
-fn parse_options(text: &str) -> Result<Vec<SocketAddr>, Error> {
-    match text.split_once('=') {
-        Some(("dns", list)) => parse_servers("?dns=", list),
-        Some(_) | None => {
-            Err(Error::Bootstrap(format!("'?{text}' is not an option: use ?dns=ADDRESS:PORT")))
-        }
-    }
 }
 
 /// Parses a list of DNS servers. They must be addresses: names could not be looked up without them.

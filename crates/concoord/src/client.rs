@@ -145,9 +145,11 @@ impl Client {
     /// - Names are looked up again when a connection is lost.
     /// - `?dns=ADDRESS:PORT` at the end names the DNS server to ask, as does the environment
     ///   variable `CONCOORD_DNS`. The default is the configuration of this host.
+    /// - `?key=FILE` names the file with the client's token or the cluster key, as does the variable
+    ///   `CONCOORD_KEY_FILE`. The default is `~/.config/concoord/keys`. Join two options by `&`.
     ///
     /// # Errors
-    /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`].
+    /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Denied`].
     pub fn connect(bootstrap: &str, options: Options) -> Result<Self, Error> {
         Self::connect_with(bootstrap, options, &mut || false)
     }

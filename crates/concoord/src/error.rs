@@ -47,6 +47,9 @@ pub enum Error {
     /// The replica does not accept this client, for example because it hosts another class.
     #[error("{0}")]
     Refused(String),
+    /// The client has no valid key or token for this cluster. The call has not run.
+    #[error("{0}")]
+    Denied(String),
     /// The method raised an exception.
     #[error("{}", describe(.0))]
     Raised(Exception),

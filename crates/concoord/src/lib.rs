@@ -76,7 +76,7 @@
 //! | [`Error::Raised`], [`Error::Decode`] | yes |
 //! | [`Error::TimedOut`], [`Error::SessionExpired`], [`Error::Interrupted`] | unknown |
 //! | [`Error::Unreachable`], [`Error::Refusal`], [`Error::Closed`] | no |
-//! | [`Error::Encode`], [`Error::TooLarge`] | no |
+//! | [`Error::Denied`], [`Error::Encode`], [`Error::TooLarge`] | no |
 //!
 //! If the outcome is unknown, [`Error::outcome_unknown`] returns true. Then check the effect of the
 //! call before you repeat it. [`Error::Lost`] reports that the caller no longer holds its lock.
@@ -86,6 +86,11 @@
 //! [`Client::connect`] accepts addresses and domain names of replicas. Prefer a domain name:
 //! addresses change when replicas are replaced, and the client looks up a name again whenever it
 //! loses its connection.
+//!
+//! # Authenticate
+//!
+//! The user who runs the replicas needs nothing on their host. Any other client needs a file with a
+//! token (`concoord key client`): `"10.0.0.1:14000?key=/run/secrets/web"`.
 
 // How the modules work together:
 //
@@ -105,12 +110,14 @@ pub mod proxy;
 mod reply;
 mod resource;
 mod route;
-mod same_host;
 #[cfg(test)]
 mod scripted_replica;
 mod session;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+// The program `concoord` uses it, too.
+#[doc(hidden)]
+pub mod transport;
 
 pub use bootstrap::Bootstrap;
 pub use client::{
@@ -131,7 +138,6 @@ pub use resource::{
     AcquireOptions, Acquisition, LedgerHandle, Lost, Resource, ResourceGuard, ResourceKind,
     acquires,
 };
-pub use same_host::listen_on_same_host;
 pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };

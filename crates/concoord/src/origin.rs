@@ -18,8 +18,9 @@ pub(crate) fn here() -> Origin {
         // Read this each time, since a forked child has another one.
         process: std::process::id(),
         program: PROGRAM.clone(),
-        // The replica knows it.
+        // The replica knows these.
         address: None,
+        client_name: None,
     }
     .bounded()
 }

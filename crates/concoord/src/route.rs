@@ -26,7 +26,7 @@
 //! - Clients must not flood replicas that can't serve. A replica that closes each connection, or
 //!   that has no room, is tried again only after a pause.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -64,6 +64,10 @@ const MOVES_MAX: u32 = 3;
 /// How long all known addresses must refuse every connection before a new client gives up. It is
 /// longer than a replica takes to start.
 pub(crate) const REFUSED: Duration = Duration::from_secs(5);
+
+/// How often an address must deny access before the client gives up. All other addresses are tried
+/// in between, so a wrong address in the list does no harm.
+const DENIALS_MAX: u32 = 3;
 
 /// What the driver of a session must do to get a connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -121,6 +125,8 @@ pub(crate) struct Route {
     /// The replicas that stopped answering, in this order. The client does not move to them if a
     /// replica names one as the leader.
     silent: Vec<SocketAddr>,
+    /// How often each address has denied access since a replica last accepted the client's token.
+    denials: BTreeMap<SocketAddr, u32>,
     attempts: Attempts,
 }
 
@@ -244,6 +250,22 @@ impl Route {
         self.add_failure(address, why);
     }
 
+    /// The replica at this address denied access. Returns whether to give up.
+    pub(crate) fn denied(&mut self, address: SocketAddr, why: String) -> bool {
+        self.failed(address, why);
+        let denials = self.denials.entry(address).or_default();
+        *denials += 1;
+        if *denials < DENIALS_MAX {
+            return false;
+        }
+        self.denials.clear();
+        true
+    }
+
+    pub(crate) const fn bootstrap(&self) -> &Bootstrap {
+        &self.bootstrap
+    }
+
     fn add_failure(&mut self, address: SocketAddr, why: String) {
         self.has_failed = true;
         if self.moving_to == Some(address) {
@@ -273,6 +295,7 @@ impl Route {
     /// The replica at this address can't serve clients yet.
     pub(crate) fn not_ready(&mut self, address: SocketAddr, why: String) {
         self.is_not_ready = true;
+        self.denials.clear();
         self.failed(address, why);
     }
 
@@ -285,6 +308,7 @@ impl Route {
         members: Vec<SocketAddr>,
     ) -> bool {
         self.set_members(members);
+        self.denials.clear();
         if let Some(leader) = leader
             && leader != address
             // The other replicas may not have noticed yet that their leader is dead.

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixStream;
 use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use concoord_auth::NO_TOKEN;
 use concoord_core::call::{Call, Outcome, SessionId};
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{
@@ -16,6 +18,7 @@ use concoord_core::protocol::{
 use concoord_core::view::ClusterId;
 
 use crate::Value;
+use crate::transport::listen_on_same_host;
 
 /// Longer than any step of these tests, so that a test that waits in vain ends.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,24 +28,28 @@ pub(crate) const SESSION: SessionId = SessionId(7);
 /// Accepts the connections of clients.
 pub(crate) struct ScriptedReplica {
     pub(crate) address: SocketAddr,
-    streams_rx: Mutex<mpsc::Receiver<TcpStream>>,
+    streams_rx: Mutex<mpsc::Receiver<UnixStream>>,
 }
 
 /// The replica's end of a connection.
 pub(crate) struct ClientConnection {
     pub(crate) hello: ClientHello,
     address: SocketAddr,
-    stream: TcpStream,
+    stream: UnixStream,
     inbox: BytesMut,
     received: VecDeque<Request>,
 }
 
 impl ScriptedReplica {
     pub(crate) fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
+        // Clients use the Unix socket. The TCP socket only reserves the address.
+        let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = reserved.local_addr().unwrap();
+        let listener = listen_on_same_host(address).unwrap();
+        listener.set_nonblocking(false).unwrap();
         let (streams_tx, streams_rx) = mpsc::channel();
         thread::spawn(move || {
+            let _reserved = reserved;
             while let Ok((stream, _)) = listener.accept() {
                 if streams_tx.send(stream).is_err() {
                     return;
@@ -52,19 +59,18 @@ impl ScriptedReplica {
         Self { address, streams_rx: Mutex::new(streams_rx) }
     }
 
-    pub(crate) fn stream(&self) -> TcpStream {
+    pub(crate) fn stream(&self) -> UnixStream {
         let stream = self.streams_rx.lock().unwrap().recv_timeout(TIMEOUT).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.set_nodelay(true).unwrap();
         stream
     }
 
     /// Accepts the next client, and reads its hello.
     pub(crate) fn accept(&self) -> ClientConnection {
         let mut stream = self.stream();
-        let mut preamble = [0; PREAMBLE.len()];
+        let mut preamble = [0; NO_TOKEN.len() + PREAMBLE.len()];
         stream.read_exact(&mut preamble).unwrap();
-        assert_eq!(preamble, PREAMBLE);
+        assert_eq!(preamble[..], [&NO_TOKEN[..], &PREAMBLE].concat());
         let mut connection = ClientConnection {
             hello: ClientHello::default(),
             address: self.address,
@@ -168,6 +174,7 @@ impl ClientConnection {
                 | Request::Interface(_)
                 | Request::Status
                 | Request::Admin(_)
+                | Request::Keys(_)
                 | Request::Backup => {
                     panic!("not part of this script")
                 }

@@ -55,7 +55,7 @@
 //! `tokio.rs` with a task. It
 //!
 //! - gets a connection as [`Session::dial`] says,
-//! - writes [`Session::output`] to it, and passes what it reads to [`Session::received`],
+//! - writes to it with [`Session::write`], and passes what it reads to [`Session::received`],
 //! - calls [`Session::wake`] at [`Session::wake_at`],
 //! - takes finished calls from [`Session::next_result`].
 //!
@@ -73,7 +73,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_core::call::{Outcome, SessionId};
+use concoord_core::call::{Outcome, SessionId, SessionPassword};
 use concoord_core::limits::SESSION_TIMEOUT;
 use concoord_core::object::Interface;
 use concoord_core::protocol::{Request, Status, write_frame};
@@ -157,6 +157,8 @@ pub(crate) struct Session {
     class: Option<String>,
     cluster: Option<ClusterId>,
     id: Option<SessionId>,
+    /// Proves to the next replica that this client has opened the session.
+    password: SessionPassword,
     timeout: Duration,
     /// When the session sent the last request that the cluster has answered. The cluster counts the
     /// silence of the session from a later time.

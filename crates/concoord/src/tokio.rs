@@ -13,19 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::tokio::io::{AsyncReadExt, AsyncWriteExt};
+use ::tokio::io::AsyncReadExt;
 use ::tokio::net::TcpStream;
 use ::tokio::sync::{mpsc, oneshot};
 use ::tokio::time::{Instant, sleep, timeout};
 use bytes::BytesMut;
+use concoord_auth::{Channel, Credentials};
 
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;
 use crate::names;
 use crate::resource::LedgerHandle;
 use crate::route::{Dial, Route};
-use crate::same_host::connect_on_same_host;
 use crate::session::{NewCall, Query, RELEASE_TIMEOUT, Reply, Session, SessionHealth, Ticket};
+use crate::transport::{connect_on_same_host, tls_channel};
 use crate::{Arguments, CallOptions, Error, Interface, Options, Status, Value, reply};
 
 /// How often the task wakes the session while nothing happens.
@@ -76,7 +77,7 @@ impl Client {
     /// `bootstrap`.
     ///
     /// # Errors
-    /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`].
+    /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Denied`].
     pub async fn connect(bootstrap: &str, options: Options) -> Result<Self, Error> {
         let bootstrap = bootstrap.parse::<Bootstrap>()?;
         let (commands_tx, commands_rx) = mpsc::unbounded_channel();
@@ -268,10 +269,17 @@ struct Driver {
 enum Socket {
     Closed,
     Connecting(Pin<Box<dyn Future<Output = ConnectResult> + Send>>),
-    Open { link: u64, stream: TcpStream, inbox: BytesMut },
+    /// The channel decrypts `arrived` into `inbox`.
+    Open {
+        link: u64,
+        stream: TcpStream,
+        channel: Channel,
+        arrived: BytesMut,
+        inbox: BytesMut,
+    },
 }
 
-type ConnectResult = io::Result<TcpStream>;
+type ConnectResult = io::Result<(TcpStream, Channel)>;
 
 /// The index of a name in the bootstrap, and its addresses.
 type LookUpResult = (usize, Result<Vec<SocketAddr>, String>);
@@ -375,10 +383,16 @@ impl Driver {
     fn process(&mut self, event: SocketEvent, socket: &mut Socket) {
         let now = self.clock_start.elapsed();
         match event {
-            SocketEvent::Connected(Ok(stream)) => {
+            SocketEvent::Connected(Ok((stream, channel))) => {
                 self.session.connected(now);
                 let link = self.session.link_number();
-                *socket = Socket::Open { link, stream, inbox: BytesMut::new() };
+                *socket = Socket::Open {
+                    link,
+                    stream,
+                    channel,
+                    arrived: BytesMut::new(),
+                    inbox: BytesMut::new(),
+                };
             }
             SocketEvent::Connected(Err(error)) => {
                 *socket = Socket::Closed;
@@ -388,8 +402,12 @@ impl Driver {
                 self.session.connection_lost(now, "it closed the connection".into());
             }
             SocketEvent::Read(Ok(_)) => {
-                if let Socket::Open { inbox, .. } = socket {
-                    self.session.received(now, inbox);
+                if let Socket::Open { channel, arrived, inbox, .. } = socket {
+                    match channel.receive(arrived, inbox) {
+                        Ok(()) => self.session.received(now, inbox),
+                        Err(error) => self.session.channel_failed(now, &error),
+                    }
+                    arrived.clear();
                 }
             }
             SocketEvent::Read(Err(error)) => self.session.connection_lost(now, error.to_string()),
@@ -401,7 +419,9 @@ impl Driver {
     /// delivers replies, and connects. Returns when to wake the session next.
     fn drive(&mut self, socket: &mut Socket, bootstrap: &Bootstrap) -> Option<Duration> {
         let now = self.clock_start.elapsed();
-        self.write(now, socket);
+        if let Socket::Open { link, stream, channel, .. } = socket {
+            self.session.write(now, *link, channel, |bytes| stream.try_write(bytes));
+        }
         if matches!(socket, Socket::Open { link, .. } if *link != self.session.link_number()) {
             *socket = Socket::Closed;
         }
@@ -413,7 +433,8 @@ impl Driver {
             match self.session.dial(now) {
                 Dial::LookUp => self.look_up(bootstrap),
                 Dial::Connect { address, within } => {
-                    *socket = Socket::Connecting(Box::pin(connect(address, within)));
+                    let connecting = connect(address, bootstrap.credentials().clone(), within);
+                    *socket = Socket::Connecting(Box::pin(connecting));
                     return self.session.wake_at();
                 }
                 Dial::WaitUntil(at) => return self.session.wake_at().into_iter().chain([at]).min(),
@@ -443,28 +464,21 @@ impl Driver {
         });
     }
 
-    fn write(&mut self, now: Duration, socket: &Socket) {
-        let Socket::Open { link, stream, .. } = socket else { return };
-        while *link == self.session.link_number() && !self.session.output().is_empty() {
-            match stream.try_write(self.session.output()) {
-                Ok(0) => self.session.connection_lost(now, "it accepts no more data".into()),
-                Ok(bytes) => self.session.written(now, bytes),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Err(error) => self.session.connection_lost(now, error.to_string()),
-            }
-        }
-    }
-
     /// Ends the session, and notifies the cluster if that is possible in a short time.
     async fn close(mut self, socket: Socket) {
         self.session.close();
         self.deliver_results(self.clock_start.elapsed());
-        if let Socket::Open { link, mut stream, .. } = socket
-            && link == self.session.link_number()
-        {
-            // Without this message, the cluster expires the session later.
-            drop(timeout(CLOSE_TIMEOUT, stream.write_all(self.session.output())).await);
-        }
+        let Socket::Open { link, stream, mut channel, .. } = socket else { return };
+        let write_all = async {
+            let mut is_blocked = true;
+            while is_blocked && stream.writable().await.is_ok() {
+                let now = self.clock_start.elapsed();
+                is_blocked =
+                    self.session.write(now, link, &mut channel, |bytes| stream.try_write(bytes));
+            }
+        };
+        // Without this message, the cluster expires the session later.
+        drop(timeout(CLOSE_TIMEOUT, write_all).await);
     }
 }
 
@@ -473,11 +487,12 @@ impl Socket {
         match self {
             Self::Closed => std::future::pending().await,
             Self::Connecting(connecting) => SocketEvent::Connected(connecting.await),
-            Self::Open { stream, inbox, .. } => {
-                inbox.reserve(READ_BYTES);
+            Self::Open { stream, channel, arrived, .. } => {
+                let wants_to_write = wants_to_write || channel.has_output();
+                arrived.reserve(READ_BYTES);
                 let (mut reader, writer) = stream.split();
                 ::tokio::select! {
-                    read = reader.read_buf(inbox) => SocketEvent::Read(read),
+                    read = reader.read_buf(arrived) => SocketEvent::Read(read),
                     _ = writer.writable(), if wants_to_write => SocketEvent::Writable,
                 }
             }
@@ -485,10 +500,20 @@ impl Socket {
     }
 }
 
-async fn connect(address: SocketAddr, within: Duration) -> ConnectResult {
-    if let Ok(stream) = connect_on_same_host(address) {
-        return TcpStream::from_std(stream);
+/// Opens a socket to one replica. The program `concoord` uses this, too.
+#[doc(hidden)]
+pub async fn connect(
+    address: SocketAddr,
+    credentials: Credentials,
+    within: Duration,
+) -> ConnectResult {
+    match connect_on_same_host(address, &credentials) {
+        Ok((stream, channel)) => Ok((TcpStream::from_std(stream)?, channel)),
+        Err(_) => Ok((connect_by_tcp(address, within).await?, tls_channel(&credentials)?)),
     }
+}
+
+async fn connect_by_tcp(address: SocketAddr, within: Duration) -> io::Result<TcpStream> {
     match timeout(within, TcpStream::connect(address)).await {
         // If no server listens at a port of the ephemeral range, a socket can connect to itself.
         Ok(Ok(stream)) if stream.local_addr().is_ok_and(|own| own == address) => {

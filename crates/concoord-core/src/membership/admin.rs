@@ -150,7 +150,7 @@ impl OpenRequest {
             return response;
         }
         match &self.welcome {
-            Some(Welcome::Refused(reason)) => {
+            Some(Welcome::Refused(reason) | Welcome::Denied(reason)) => {
                 AdminResponse::Refused(format!("{address} can't join: {reason}"))
             }
             Some(Welcome::NotYet(reason)) => AdminResponse::Waiting(format!("{address}: {reason}")),

@@ -6,10 +6,14 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{Call, CallId, Outcome, Refusal, SessionId};
+use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::object::Interface;
 use crate::snapshot::{SnapshotHeader, SnapshotMetadata};
 use crate::view::{Member, ReplicaId, View};
+
+/// The method that revokes all existing tokens of a client. Its arguments are the client's name, and
+/// the operator's time in milliseconds since 1970.
+pub const REVOKE: &str = "__concoordrevoke__";
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +48,29 @@ pub enum Request {
     /// Change the members. [`Answer::Admin`] follows.
     Admin(AdminRequest),
     /// Send a backup that contains all calls that were answered before this request.
-    /// [`Answer::Backup`] and [`Answer::Part`]s follow, or [`Answer::NoBackup`].
+    /// [`Answer::Backup`] and [`Answer::Part`]s follow, or [`Answer::NoBackup`]. A client that is
+    /// no operator gets [`AdminResponse::Refused`].
     Backup,
+    /// Change the key file of this replica. [`Answer::Admin`] follows. The server handles this
+    /// itself, so keys never enter the log.
+    Keys(KeyChange),
+}
+
+/// A step of a key rotation. Each step may be repeated.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyChange {
+    /// Accept this key, which is given in its text form.
+    Accept(String),
+    /// Make this key the primary key.
+    MakePrimary(String),
+    /// Remove the key with this id.
+    Remove(String),
+}
+
+impl fmt::Debug for KeyChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeyChange(..)")
+    }
 }
 
 /// A request of an operator to change the members.
@@ -60,6 +85,17 @@ pub enum AdminRequest {
     /// Make the replica that receives this continue alone, even if the others have committed
     /// entries without it.
     ForceSolo,
+}
+
+impl fmt::Display for AdminRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add(address) => write!(f, "members add {address}"),
+            Self::Remove(member) => write!(f, "members remove {member}"),
+            Self::Promote(member) => write!(f, "members promote {member}"),
+            Self::ForceSolo => f.write_str("force-solo"),
+        }
+    }
 }
 
 /// Selects a member.
@@ -141,6 +177,9 @@ pub enum Answer {
     NoBackup(String),
     /// The replicas that serve clients have changed; these are all of them. Sent without a request.
     Members(Vec<SocketAddr>),
+    /// The password of a new session, for [`ClientHello::password`](super::ClientHello::password).
+    /// The server sends it right before [`Answer::Opened`].
+    Password(SessionPassword),
 }
 
 /// The status of a replica and its cluster.

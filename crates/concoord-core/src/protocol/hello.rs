@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::call::{Origin, SessionId};
+use crate::call::{Origin, SessionId, SessionPassword};
 use crate::fingerprint::Fingerprint;
 use crate::view::{ClusterId, Member, View, ViewId};
 
@@ -23,9 +23,11 @@ pub struct ClientHello {
     /// The class of the client's proxy. The replica refuses the connection if the cluster has no
     /// such objects. `None` stands for the class of the default object.
     pub class: Option<String>,
-    /// The session that the client continues. The replica refuses it if it belongs to another
+    /// The session that the client continues. The replica ignores it if it belongs to another
     /// cluster.
     pub session: Option<(ClusterId, SessionId)>,
+    /// The password of that session.
+    pub password: SessionPassword,
     /// Host and program of the client. The replica adds the address.
     pub origin: Origin,
 }
@@ -92,4 +94,6 @@ pub enum Welcome {
     /// The replica is not ready yet. The text is the reason, for operators. The sender should try
     /// again.
     NotYet(String),
+    /// The key or token is not valid, or does not allow this connection. The text says what to do.
+    Denied(String),
 }

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use super::replies::Replies;
 use crate::call::{Call, ConnectionId, Origin};
 use crate::limits::{
-    CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX, CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX,
-    SESSION_PARKED_MAX,
+    CLIENT_CALL_BYTES_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX, CONNECTION_SESSIONS_MAX,
+    METHOD_BYTES_MAX, SESSION_PARKED_MAX,
 };
 
 /// A connection exceeds its limits, so it must be closed.
 pub(super) struct OverLimit;
 
 #[derive(Default)]
-pub(super) struct Connections(BTreeMap<ConnectionId, ClientConnection>);
+pub(super) struct Connections {
+    open: BTreeMap<ConnectionId, ClientConnection>,
+    /// Bytes of the arguments of open calls, for each [`Origin::client_name`].
+    client_bytes: BTreeMap<String, usize>,
+}
 
 #[derive(Default)]
 struct ClientConnection {
@@ -30,31 +34,45 @@ struct ClientConnection {
     replies: Replies,
 }
 
+impl ClientConnection {
+    /// Returns the total that this connection counts towards; `None` for an operator.
+    fn total_in<'a>(&self, totals: &'a mut BTreeMap<String, usize>) -> Option<&'a mut usize> {
+        totals.get_mut(self.origin.client_name.as_ref()?)
+    }
+}
+
 impl Connections {
     pub(super) fn add(&mut self, id: ConnectionId, origin: Origin) {
-        self.0.entry(id).or_default().origin = origin;
+        if let Some(name) = &origin.client_name {
+            self.client_bytes.entry(name.clone()).or_default();
+        }
+        self.open.entry(id).or_default().origin = origin;
     }
 
     /// Returns whether the connection had parked calls.
     pub(super) fn remove(&mut self, id: ConnectionId) -> bool {
-        self.0.remove(&id).is_some_and(|connection| connection.parked > 0)
+        let Some(connection) = self.open.remove(&id) else { return false };
+        if let Some(total) = connection.total_in(&mut self.client_bytes) {
+            *total -= connection.bytes;
+        }
+        connection.parked > 0
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = ConnectionId> {
-        self.0.keys().copied()
+        self.open.keys().copied()
     }
 
     pub(super) fn with_open_calls(&self) -> impl Iterator<Item = ConnectionId> {
-        self.0.iter().filter(|(_, connection)| connection.calls > 0).map(|(id, _)| *id)
+        self.open.iter().filter(|(_, connection)| connection.calls > 0).map(|(id, _)| *id)
     }
 
     pub(super) fn origin(&self, id: ConnectionId) -> Origin {
-        self.0.get(&id).map(|connection| connection.origin.clone()).unwrap_or_default()
+        self.open.get(&id).map(|connection| connection.origin.clone()).unwrap_or_default()
     }
 
     /// Returns the replies of a connection that is still open.
     pub(super) fn replies(&mut self, id: ConnectionId) -> Option<&mut Replies> {
-        self.0.get_mut(&id).map(|connection| &mut connection.replies)
+        self.open.get_mut(&id).map(|connection| &mut connection.replies)
     }
 
     /// Counts a call.
@@ -67,9 +85,16 @@ impl Connections {
 
     /// Counts a request with that many bytes of arguments.
     pub(super) fn charge(&mut self, id: ConnectionId, bytes: usize) -> Result<(), OverLimit> {
-        let connection = self.0.entry(id).or_default();
+        let connection = self.open.entry(id).or_default();
         connection.calls += 1;
         connection.bytes += bytes;
+        if let Some(total) = connection.total_in(&mut self.client_bytes) {
+            *total += bytes;
+            // Keep-alives and releases have no arguments, and must always get through.
+            if *total > CLIENT_CALL_BYTES_MAX && bytes > 0 {
+                return Err(OverLimit);
+            }
+        }
         let is_within =
             connection.calls <= CONNECTION_CALLS_MAX && connection.bytes <= CONNECTION_BYTES_MAX;
         is_within.then_some(()).ok_or(OverLimit)
@@ -77,29 +102,52 @@ impl Connections {
 
     /// A request with that many bytes of arguments has ended.
     pub(super) fn discharge(&mut self, id: ConnectionId, bytes: usize) {
-        if let Some(connection) = self.0.get_mut(&id) {
+        if let Some(connection) = self.open.get_mut(&id) {
             connection.calls -= 1;
             connection.bytes -= bytes;
+            if let Some(total) = connection.total_in(&mut self.client_bytes) {
+                *total -= bytes;
+            }
         }
     }
 
     /// Counts a requested session.
     pub(super) fn charge_session(&mut self, id: ConnectionId) -> Result<(), OverLimit> {
-        let connection = self.0.entry(id).or_default();
+        let connection = self.open.entry(id).or_default();
         connection.sessions += 1;
         (connection.sessions <= CONNECTION_SESSIONS_MAX).then_some(()).ok_or(OverLimit)
     }
 
     /// Counts a parked call.
     pub(super) fn park(&mut self, id: ConnectionId) -> Result<(), OverLimit> {
-        let connection = self.0.entry(id).or_default();
+        let connection = self.open.entry(id).or_default();
         connection.parked += 1;
         (connection.parked <= SESSION_PARKED_MAX).then_some(()).ok_or(OverLimit)
     }
 
     pub(super) fn unpark(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.0.get_mut(&id) {
+        if let Some(connection) = self.open.get_mut(&id) {
             connection.parked -= 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_of_one_client_share_a_quota_of_bytes() {
+        let mut connections = Connections::default();
+        for (id, name) in (0..).zip(["web", "web", "web", "web", "web", "cron"]) {
+            let origin = Origin { client_name: Some(name.into()), ..Origin::default() };
+            connections.add(ConnectionId(id), origin);
+        }
+        for id in [0, 1, 2, 3, 5] {
+            assert!(connections.charge(ConnectionId(id), CONNECTION_BYTES_MAX).is_ok());
+        }
+        assert!(connections.charge(ConnectionId(4), 1).is_err());
+        connections.remove(ConnectionId(0));
+        assert!(connections.charge(ConnectionId(4), 1).is_ok());
     }
 }

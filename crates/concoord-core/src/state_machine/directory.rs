@@ -10,11 +10,11 @@ use super::native::outcome_of;
 use super::parties::as_dict;
 use super::watches::Taken;
 use super::{Effect, Machine, State};
-use crate::call::{Call, CallId, Caller, ObjectName, Outcome, Refusal};
+use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use crate::limits::OBJECTS_MAX;
 use crate::object::{CREATE, INIT};
 use crate::objects;
-use crate::protocol::REMOVE;
+use crate::protocol::{REMOVE, REVOKE};
 use crate::value::{Arguments, Exception, Value};
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
@@ -90,7 +90,7 @@ const LISTED_MAX: usize = 1000;
 /// Whether this method belongs to no class: every object supports it, or it concerns the whole
 /// cluster.
 pub(crate) fn is_meta(method: &str) -> bool {
-    [WATCH, REMOVE, CREATE].contains(&method) || is_meta_read(method)
+    [WATCH, REMOVE, CREATE, REVOKE].contains(&method) || is_meta_read(method)
 }
 
 /// Whether this is such a method that only reads.
@@ -99,6 +99,18 @@ pub(crate) fn is_meta_read(method: &str) -> bool {
 }
 
 impl Machine {
+    /// Returns the kind of access that a call needs.
+    pub(crate) fn access(&self, call: &Call) -> Access {
+        match call.method.as_str() {
+            REVOKE => Access::Revoke,
+            LIST | HELD => Access::List,
+            INIT | REMOVE => Access::Reset,
+            WATCH => Access::Read,
+            _ if self.is_read_only(call) => Access::Read,
+            _ => Access::Write,
+        }
+    }
+
     /// Returns where objects of that class live; `None` if the cluster hosts none.
     pub(super) fn place_of(&self, class: &str) -> Option<Place> {
         if class.is_empty() || class == self.interface.class {
@@ -196,6 +208,7 @@ impl Machine {
                     made
                 }
                 REMOVE => Ok(Some(self.remove(index, &call, emit))),
+                REVOKE => Ok(Some(self.revoke(&arguments))),
                 CREATE => Ok(Some(self.check_limit(&call.object, &arguments))),
                 _ => Ok(Some(self.query(&call.object, &call.method, &arguments))),
             },
@@ -205,6 +218,19 @@ impl Machine {
             Ok(Some(result)) => self.finish(id, &outcome_of(result), emit),
             Err(outcome) => self.finish(id, &outcome, emit),
         }
+    }
+
+    /// Records a revocation; see [`REVOKE`].
+    fn revoke(&mut self, arguments: &Arguments) -> Result<Value, Exception> {
+        let [Value::Str(name), Value::Int(operator_ms @ 0..)] = arguments.positional.as_slice()
+        else {
+            return Err(Exception::builtin("TypeError", "a revocation needs a name and a time"));
+        };
+        // The operator's clock has dated the tokens, and may be ahead of the leader's.
+        let now_ms = self.state.time_ms.max(operator_ms.unsigned_abs());
+        let revoked_ms = self.state.revocations.entry(name.clone()).or_default();
+        *revoked_ms = now_ms.max(*revoked_ms);
+        Ok(Value::None)
     }
 
     /// Creates a built-in object. If that raises an exception, the object is deleted again, and its

@@ -1,6 +1,6 @@
 //! The state that a snapshot contains besides the objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,11 @@ pub(crate) struct State {
     pub(super) directory: Directory,
     pub(super) waits: Waits,
     pub(super) watches: Watches,
+    /// See [`Config::session_secret`](crate::events::Config::session_secret).
+    pub(crate) session_secret: [u8; 32],
+    /// For each revoked client name: the time up to which its tokens are invalid, in milliseconds
+    /// since 1970.
+    pub(crate) revocations: BTreeMap<String, u64>,
 }
 
 impl Snapshot {

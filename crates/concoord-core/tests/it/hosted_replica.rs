@@ -233,6 +233,7 @@ fn config(durable: bool) -> Config {
         disk_timeout: Duration::from_secs(1),
         worker_timeout: WORKER_TIMEOUT,
         refused_is_dead: false,
+        session_secret: [1; 32],
         greeting: Duration::ZERO,
     }
 }

@@ -78,7 +78,8 @@ class Proxy:
         `bootstrap` may also be a domain name, such as `"counterdomain.com"`. Each time the proxy
         connects, it looks up the SRV records at `_concoord._tcp` of the domain, and the addresses
         of the domain if there are none. `"counterdomain.com?dns=127.0.0.1:5353"` names the DNS
-        server to ask.
+        server to ask. `"10.0.0.1:14000?key=/run/secrets/web"` names the file with this program's
+        token, as does the variable `CONCOORD_KEY_FILE`.
 
         A call that gets no reply within `timeout` seconds raises `CallTimeoutError`. A call that
         waits for other clients, such as `acquire`, may take longer. `name` is the name of the

@@ -15,6 +15,7 @@ import functools
 from typing import Any
 
 __all__ = [
+    "AccessDeniedError",
     "BlockingReturn",
     "BootstrapError",
     "CallCancelledError",
@@ -66,6 +67,13 @@ class RefusedError(ConcoordError):
     """The replicas refused the call or request, and it has no effect.
 
     For example, the object may have another class.
+    """
+
+
+class AccessDeniedError(RefusedError):
+    """The client has no valid key or token, or its token does not allow the call.
+
+    The message names the identity that was used, and the command that creates a suitable token.
     """
 
 

@@ -206,8 +206,8 @@ class ConcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         super().__init__(utils.to_binary(member_id), parsed_url, options)
         settings = utils.collapse(options)
         self._bootstrap = parsed_url.netloc
-        if "dns" in settings:
-            self._bootstrap += f"?dns={settings['dns']}"
+        if given := [f"{name}={settings[name]}" for name in ("dns", "key") if name in settings]:
+            self._bootstrap += "?" + "&".join(given)
         self._timeout = float(settings.get("timeout", 30))
         self._connect_timeout = float(settings.get("connect_timeout", 5))
         self._client: Client | None = None

@@ -1,9 +1,9 @@
-//! Sends the requests of an operator that change the membership.
+//! Sends the requests of an operator that change the members or the keys.
 
 use std::io;
 use std::time::{Duration, Instant};
 
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_core::protocol::{AdminResponse, Answer, Request};
 
 use super::exit::{Exit, Failure};
 use super::replica_connection::ReplicaConnection;
@@ -16,13 +16,13 @@ use super::replica_connection::ReplicaConnection;
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 pub(super) fn send(
     boot: &str,
-    request: AdminRequest,
+    request: &Request,
     timeout: Duration,
     mut progress: impl FnMut(&str),
 ) -> Result<String, Failure> {
     let end = Instant::now() + timeout;
     let mut connection = ReplicaConnection::open(boot, timeout)?;
-    connection.send(&Request::Admin(request)).map_err(|error| unknown(&error, ""))?;
+    connection.send(request).map_err(|error| unknown(&error, ""))?;
     let mut last = String::new();
     loop {
         match connection

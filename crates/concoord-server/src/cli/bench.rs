@@ -21,10 +21,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::json::arguments;
 use super::output::{fields, note, say_result};
-use super::{BOOTSTRAP, runtime, seconds};
+use super::{runtime, seconds};
 
 /// The default class.
 const OBJECT: &str = "concoord.object.counter.Counter";
@@ -38,11 +39,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct Options {
-    /// address:port of a replica, or several separated by commas, or their domain name
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Start this many replicas, measure them, and stop them afterwards
-    #[arg(long, value_name = "N", conflicts_with = "boot",
+    #[arg(long, value_name = "N", conflicts_with_all = ["boot", "key"],
           value_parser = clap::value_parser!(u16).range(1..=31))]
     spawn: Option<u16>,
     /// Start durable replicas, with their data in the current folder
@@ -121,7 +121,7 @@ async fn bench(
 ) -> Result<Measured, Failure> {
     let spawned = match options.spawn {
         Some(replicas) => spawn(program, options, replicas).await?,
-        None => Spawned { _replicas: Vec::new(), _folder: None, boot: options.boot.clone() },
+        None => Spawned { _replicas: Vec::new(), _folder: None, boot: options.cluster.bootstrap() },
     };
     let mut connected = Vec::new();
     for _ in 0..options.connections() {

@@ -5,11 +5,12 @@ use std::time::Duration;
 use concoord::{Client, Error, Options as ClientOptions};
 use serde_json::json;
 
+use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::json::{arguments, exception_to_json, to_json};
 use super::locks::full_class;
 use super::output::{say, say_json};
-use super::{BOOTSTRAP, seconds};
+use super::seconds;
 
 /// Timeout for connecting. It is long enough for an election, but users don't wait too long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,9 +23,8 @@ pub(super) struct Options {
     /// Its arguments in JSON: an array for positional ones, an object for named ones
     #[arg(value_name = "ARGS", default_value = "[]")]
     arguments: String,
-    /// address:port of a replica, or several separated by commas, or their domain name
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Name of the class, such as booking.Booking; built-in ones may be short, such as Lock
     /// [default: the first object of the cluster]
     #[arg(long)]
@@ -47,7 +47,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         class: options.class.as_deref().map(full_class),
         name: options.name.clone(),
     };
-    let client = Client::connect(&options.boot, client_options)?;
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let outcome = client.call_with(&options.method, &arguments, options.timeout, &mut || false);
     if options.json {
         match &outcome {

@@ -14,7 +14,7 @@ impl From<Error> for Failure {
             Error::Lost { .. } => Exit::Lost,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
             Error::Raised(exception) => return Self::new(Exit::Raised, describe(exception)),
-            Error::Refused(_) | Error::Refusal(_) => Exit::Refused,
+            Error::Refused(_) | Error::Denied(_) | Error::Refusal(_) => Exit::Refused,
             Error::Decode(_) | Error::Closed => Exit::Failed,
         };
         if exit == Exit::Unreachable {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use concoord_core::view::View;
 use concoord_dns::{Zone, parse_domain};
 
-use super::BOOTSTRAP;
+use super::cluster_options::ClusterOptions;
 use super::exit::{Exit, Failure};
 use super::output::say;
 use super::replica::{DNS_TTL, ttl};
@@ -23,9 +23,8 @@ pub(super) enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct ZoneOptions {
-    /// address:port of a replica, or several separated by commas
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// The domain [default: the domain of the cluster's name servers]
     #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
     domainname: Option<String>,
@@ -35,7 +34,7 @@ pub(super) struct ZoneOptions {
 }
 
 pub(super) fn run(Command::Zone(options): &Command) -> Result<(), Failure> {
-    let status = first(&options.boot, STATUS_TIMEOUT)?;
+    let status = first(&options.cluster.bootstrap(), STATUS_TIMEOUT)?;
     let not_ready = || Failure::new(Exit::NotReady, reason(&status));
     let view = status.view.as_ref().ok_or_else(not_ready)?;
     let domain = match &options.domainname {

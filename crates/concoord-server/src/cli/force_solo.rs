@@ -4,13 +4,14 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use concoord::Status;
-use concoord_core::protocol::AdminRequest;
+use concoord_core::protocol::{AdminRequest, Request};
 use concoord_core::view::View;
 
+use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{Exit, Failure};
 use super::output::{note, say};
 use super::status::{first, reason};
-use super::{BOOTSTRAP, addresses, admin, seconds};
+use super::{addresses, admin, seconds};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -20,10 +21,10 @@ use super::{BOOTSTRAP, addresses, admin, seconds};
         join as new members.",
     after_long_help = super::EXIT_CODES
 )]
+#[command(mut_arg("boot", |boot| boot.help("address:port of the one replica that continues")))]
 pub(super) struct Options {
-    /// address:port of the one replica that continues
-    #[arg(short, long, value_name = "ADDRESS", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Don't ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -33,16 +34,16 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
+    let boot = options.cluster.bootstrap();
     // Of several names, only one may lead to an address now.
-    if options.boot.contains(',') {
+    if boot.contains(',') {
         return Err(Failure::usage("-b: name only the replica that continues"));
     }
-    let address = match addresses(&options.boot, options.timeout)?.as_slice() {
-        [address] => address.to_string(),
+    let address = match addresses(&boot, options.timeout)?.as_slice() {
+        [address] => with_address(&boot, *address),
         several => {
             let text = format!(
-                "-b: {} has several addresses, {several:?}: name only the one that continues",
-                options.boot
+                "-b: {boot} has several addresses, {several:?}: name only the one that continues"
             );
             return Err(Failure::usage(text));
         }
@@ -62,7 +63,12 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     if !options.yes {
         confirm()?;
     }
-    say(admin::send(&address, AdminRequest::ForceSolo, options.timeout, |text| note(text))?);
+    say(admin::send(
+        &address,
+        &Request::Admin(AdminRequest::ForceSolo),
+        options.timeout,
+        |text| note(text),
+    )?);
     Ok(())
 }
 

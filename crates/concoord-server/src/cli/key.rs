@@ -1,48 +1,272 @@
-//! `concoord key`: the keys with which this user signs backups.
+//! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
 
-use std::io::{self, Read};
-use std::path::PathBuf;
+use std::io::{self, IsTerminal, Read};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use concoord_auth::{ClusterKey, KeyStore, Place};
+use concoord::{Arguments, Client, Options as ClientOptions, status_of};
+use concoord_auth::{
+    ClusterKey, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights, Token,
+    contains_secret, write_token,
+};
+use concoord_core::protocol::{KeyChange, REVOKE, Request};
+use concoord_core::view::Member;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use serde_json::json;
 
-use super::exit::Failure;
-use super::output::{note, say};
+use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
+use super::exit::{Exit, Failure};
+use super::output::{note, say, say_result};
+use super::{admin, status};
+use crate::date::{timestamp, wall_ms};
 
 /// Maximum bytes of standard input. A key has less than 100.
 const INPUT_BYTES_MAX: u64 = 4 << 10;
 
+/// How long a replica may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Print your key, for another host or user. Its holders can sign backups that you accept
-    Show,
-    /// Accept a key from now on. Reads it from standard input, as `concoord key show` prints it
-    Add,
+    /// Print the primary key; create one if there is none. Its holders can run code on the replicas
+    Show(KeyOption),
+    /// Read a key from standard input, and make it the primary key in the key file
+    Add(KeyOption),
+    /// List the ids of the keys in the key file
+    List {
+        #[command(flatten)]
+        key: KeyOption,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a token with limited rights, for a program
+    Client(NewToken),
+    /// Make a running cluster refuse all existing tokens with a name
+    Revoke {
+        /// The name that was given to `concoord key client`
+        name: String,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Give all replicas of a running cluster a new primary key. Old keys remain valid
+    Rotate(ClusterOptions),
+    /// Remove an old key from all replicas. The tokens that it has signed become invalid
+    Remove {
+        /// The id of the key, as `concoord key list` prints it
+        id: String,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "A PATTERN is [CLASS/]NAME[.METHOD], where * stands for any text:
+  '*'          all objects
+  'hits.*'     all methods of the objects named hits
+  'Lock/job-*' all locks whose names start with job-
+  '.getvalue'  one method of the objects without a name, such as Counter(ADDRESS)")]
+pub(super) struct NewToken {
+    /// The name of the program, for quotas, revocation and the audit log
+    name: String,
+    /// Allow read-only methods and watches; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    read: Vec<Pattern>,
+    /// Allow all public methods; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    call: Vec<Pattern>,
+    /// Also allow __concoordinit__ and the removal of objects; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    admin: Vec<Pattern>,
+    /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
+    #[arg(long, value_name = "WHEN", value_parser = last_day)]
+    expires: Option<Date>,
+    /// Write the token to this file, which only its owner can read [default: print it]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    key: KeyOption,
 }
 
 pub(super) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::Show => {
-            say(own_keys()?.ring().signing_key().to_text().as_str());
+        Command::Show(key) => show(&key.credentials().path()),
+        Command::Add(key) => add(&key.credentials().path()),
+        Command::List { key, json } => list(&key.credentials().path(), *json),
+        Command::Client(options) => create_token(options),
+        Command::Revoke { name, cluster } => revoke(name, cluster),
+        Command::Rotate(cluster) => rotate(cluster),
+        Command::Remove { id, cluster } => remove(&id.to_lowercase(), cluster),
+    }
+}
+
+fn show(path: &Path) -> Result<(), Failure> {
+    let is_new = !path.exists();
+    let keys = KeyStore::load_or_create(path)?;
+    if is_new {
+        note(format!("created a new key in {}", path.display()));
+    }
+    say(keys.ring().primary().to_text().as_str());
+    Ok(())
+}
+
+fn add(path: &Path) -> Result<(), Failure> {
+    if io::stdin().is_terminal() {
+        note("Paste the line that `concoord key show` prints, then press Enter and Ctrl-D:");
+    }
+    let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX)).map_err(Failure::failed)?;
+    let key: ClusterKey = text.parse().map_err(Failure::usage)?;
+    KeyStore::add(path, &key, Place::First)?;
+    note(format!("key {} is now the primary key in {}", key.public().id(), path.display()));
+    Ok(())
+}
+
+fn list(path: &Path, as_json: bool) -> Result<(), Failure> {
+    let keys = KeyStore::load(path)?;
+    let primary = keys.ring().primary().public().id();
+    let others: Vec<_> = keys.ring().keys().skip(1).map(|key| key.public().id()).collect();
+    let mut text = format!("{}\n{primary}  primary", path.display());
+    text.extend(others.iter().map(|id| format!("\n{id}  accepted")));
+    let file = path.to_string_lossy();
+    say_result(as_json, &json!({ "file": file, "primary": primary, "others": others }), &text);
+    Ok(())
+}
+
+fn create_token(options: &NewToken) -> Result<(), Failure> {
+    let NewToken { name, read, call, admin, expires, output, key } = options;
+    let mut rights = Rights::default();
+    for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
+        for pattern in patterns {
+            rights = rights.with(right, pattern.clone());
         }
-        Command::Add => {
-            let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX));
-            let key = text.map_err(Failure::failed)?.parse::<ClusterKey>();
-            let (key, path) = (key.map_err(Failure::usage)?, path()?);
-            KeyStore::add(&path, &key, Place::Last).map_err(Failure::failed)?;
-            note(format!("key {} is now in {}", key.public().id(), path.display()));
+    }
+    if rights == Rights::default() {
+        note("Without --read, --call or --admin, this token allows only `concoord status`.");
+    }
+    let issued = Some(timestamp(wall_ms()));
+    let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
+    let keys = KeyStore::load(&key.credentials().path())?;
+    let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
+    match output {
+        Some(path) => {
+            write_token(path, &token)?;
+            note(format!("{}: {identity}", path.display()));
         }
+        None => drop(say(token.to_text().as_str())),
     }
     Ok(())
 }
 
-/// Returns the keys of this user. Creates one if there is none.
-pub(super) fn own_keys() -> Result<KeyStore, Failure> {
-    KeyStore::load_or_create(&path()?).map_err(Failure::failed)
+/// Parses `90d` or `2030-06-01`.
+fn last_day(text: &str) -> Result<Date, &'static str> {
+    let today = TimeZone::UTC.to_datetime(Timestamp::now()).date();
+    let day = match text.strip_suffix('d').map(str::parse::<u16>) {
+        Some(Ok(days)) => today.checked_add(Duration::from_hours(24 * u64::from(days))),
+        _ => text.parse(),
+    };
+    day.ok()
+        .filter(|day| *day >= today)
+        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01")
 }
 
-/// Returns the file with the keys of this user, which may not exist.
-pub(super) fn path() -> Result<PathBuf, Failure> {
-    KeyStore::default_path().ok_or_else(|| {
-        Failure::failed("this user has no home folder for keys: set XDG_CONFIG_HOME to a folder")
-    })
+fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
+    if contains_secret(name) {
+        return Err(Failure::usage("give the name of the client, not its token"));
+    }
+    let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(&cluster.bootstrap(), options)?;
+    let positional = vec![name.into(), wall_ms().into()];
+    client.call(REVOKE, &Arguments { positional, keyword: Vec::new() })?;
+    say(format!("all existing tokens of client {name} are revoked"));
+    Ok(())
+}
+
+/// Replaces the primary key. If this fails halfway, all replicas still accept the old key.
+fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
+    let path = cluster.key_file()?;
+    let old = KeyStore::load(&path)?.ring().primary().public().id();
+    let members = members(cluster)?;
+    let new = ClusterKey::generate();
+    // First all replicas accept the new key. Only then may any connection use it.
+    KeyStore::add(&path, &new, Place::Last)?;
+    send_to_all(&members, KeyChange::Accept(new.to_text().to_string()))?;
+    KeyStore::add(&path, &new, Place::First)?;
+    send_to_all(&members, KeyChange::MakePrimary(new.to_text().to_string()))?;
+    say(format!("key {} is now the primary key of all replicas", new.public().id()));
+    note(format!(
+        "Give your programs new tokens. Then remove the old key: concoord key remove {old}"
+    ));
+    Ok(())
+}
+
+fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
+    let path = cluster.key_file()?;
+    let keys = KeyStore::load(&path)?;
+    if keys.ring().primary().public().id() == id {
+        return Err(Failure::usage(format!(
+            "{id} is the primary key: replace it first, with `concoord key rotate`"
+        )));
+    }
+    if id.len() != 8 || hex::decode(id).is_err() {
+        return Err(Failure::usage(
+            "the id of a key has 8 hexadecimal digits: see `concoord key list`",
+        ));
+    }
+    // Each member has just answered with the primary key, so none depends on the old one.
+    let members = members(cluster)?;
+    send_to_all(&members, KeyChange::Remove(id.into()))?;
+    KeyStore::remove(&path, id)?;
+    say(format!("no replica accepts key {id} now"));
+    Ok(())
+}
+
+/// Returns the address and the bootstrap of each member. Fails unless all of them answer.
+fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failure> {
+    // Name the key file, so that replicas of this host check it, too.
+    let boot = with_key(&cluster.bootstrap(), &cluster.key_file()?);
+    // A replica without contact to a leader may not know all members. Wait for an election to end.
+    let deadline = Instant::now() + TIMEOUT;
+    let mut first = status::first(&boot, TIMEOUT)?;
+    while !first.ready && Instant::now() < deadline {
+        sleep(Duration::from_millis(100));
+        first = status::first(&boot, TIMEOUT)?;
+    }
+    let Some(view) = first.view.as_ref().filter(|_| first.ready) else {
+        return Err(Failure::new(Exit::NotReady, status::reason(&first)));
+    };
+    let mut members = Vec::new();
+    for (Member { address, .. }, _) in &view.members {
+        let boot = with_address(&boot, *address);
+        if let Err(error) = status_of(&boot, TIMEOUT) {
+            let text = format!("no key was changed, since all members must answer: {error}");
+            return Err(Failure::new(Exit::NotReady, text));
+        }
+        members.push((*address, boot));
+    }
+    Ok(members)
+}
+
+fn send_to_all(members: &[(SocketAddr, String)], change: KeyChange) -> Result<(), Failure> {
+    let request = Request::Keys(change);
+    for (address, boot) in members {
+        let done =
+            admin::send(boot, &request, TIMEOUT, |_| {}).map_err(|Failure { exit, message }| {
+                Failure::new(
+                    exit,
+                    format!("{address}: {message}. Fix that, and repeat this command"),
+                )
+            })?;
+        note(format!("{address}: {done}"));
+    }
+    Ok(())
+}
+
+impl From<KeyFileError> for Failure {
+    fn from(error: KeyFileError) -> Self {
+        Self::failed(error)
+    }
 }

@@ -18,13 +18,14 @@ use concoord::{
 use rustix::process::Signal;
 use tokio::time::timeout;
 
+use super::cluster_options::ClusterOptions;
 use super::exit::{Exit, Failure};
 use super::locks::held_by;
 use super::objects::text;
 use super::output::note;
 use super::signals::Signals;
 use super::supervise::Supervised;
-use super::{BOOTSTRAP, runtime, seconds};
+use super::{runtime, seconds};
 
 /// Timeout for all calls except waiting for the lock.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -45,9 +46,8 @@ pub(super) struct Common {
     /// The command, after two dashes
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
-    /// address:port of a replica, or several separated by commas
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// How long to wait, in seconds [default: for ever]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     timeout: Option<Duration>,
@@ -148,8 +148,9 @@ fn hold(
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
         let connecting = ClientOptions { timeout: ANSWER, ..ClientOptions::default() };
+        let boot = options.cluster.bootstrap();
         let client = tokio::select! {
-            client = Client::connect(&options.boot, connecting) => client?,
+            client = Client::connect(&boot, connecting) => client?,
             signal = signals.ending() => return Ok(by_signal(signal)),
         };
         let guard = tokio::select! {
@@ -250,10 +251,11 @@ async fn run_under(
     signals: &mut Signals,
 ) -> Result<Option<u8>, Failure> {
     let token = guard.token().to_string();
+    let boot = options.cluster.bootstrap();
     let environment: [(&str, &OsStr); 3] = [
         ("CONCOORD_TOKEN", token.as_ref()),
         ("CONCOORD_NAME", options.name.as_ref()),
-        ("CONCOORD_BOOT", options.boot.as_ref()),
+        ("CONCOORD_BOOT", boot.as_ref()),
     ];
     let mut command = Supervised::start(program, options.command(), environment, options.grace)?;
     let mut lost = pin!(guard.lost());

@@ -6,19 +6,19 @@ use concoord::{Client, Options as ClientOptions, Value};
 use concoord_core::objects;
 use serde_json::Value as Json;
 
+use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::json::to_json;
 use super::objects::{call_for_all, text};
 use super::output::{harmless, say_result, table};
-use super::{BOOTSTRAP, seconds};
+use super::seconds;
 use crate::date::in_words;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct Options {
-    /// address:port of a replica, or several separated by commas
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -95,8 +95,10 @@ pub(super) fn full_class(name: &str) -> String {
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
-    let client =
-        Client::connect(&options.boot, ClientOptions { timeout, ..ClientOptions::default() })?;
+    let client = Client::connect(
+        &options.cluster.bootstrap(),
+        ClientOptions { timeout, ..ClientOptions::default() },
+    )?;
     let after = |last: Option<&Value>| {
         last.and_then(|last| field(last, "id")).cloned().into_iter().collect()
     };

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use concoord_core::protocol::{AdminRequest, MemberSelector};
+use concoord_core::protocol::{AdminRequest, MemberSelector, Request};
 use concoord_core::view::{ReplicaId, View};
 use serde_json::json;
 
+use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::output::{note, say_result, table};
 use super::status::{
     Answered, leader, recently_removed, role, show_cluster, title, to_json, when_and_why,
 };
-use super::{BOOTSTRAP, LOOK_UP_TIMEOUT, addresses, admin, seconds};
+use super::{LOOK_UP_TIMEOUT, addresses, admin, seconds};
 
 /// How long each replica may take to send its status for the list.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,9 +22,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Options {
     #[command(subcommand)]
     action: Option<Action>,
-    /// address:port of a replica, or several separated by commas, or their domain name
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP, global = true)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -72,8 +72,12 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         Some(Action::Remove { member }) => AdminRequest::Remove(parse_member(member)?),
         Some(Action::Promote { member }) => AdminRequest::Promote(parse_member(member)?),
     };
-    let done =
-        admin::send(&options.boot, request, options.timeout, |text| note(format!("{text} …")))?;
+    let done = admin::send(
+        &options.cluster.bootstrap(),
+        &Request::Admin(request),
+        options.timeout,
+        |text| note(format!("{text} …")),
+    )?;
     say_result(options.json, &json!({ "done": done }), &done);
     Ok(())
 }
@@ -92,9 +96,13 @@ fn parse_member(text: &str) -> Result<MemberSelector, Failure> {
 }
 
 fn list(options: &Options) -> Result<(), Failure> {
-    show_cluster(&options.boot, options.timeout.min(ANSWER_TIMEOUT), |view, answers| {
-        say_result(options.json, &to_json(view, answers), &to_text(view, answers));
-    })
+    show_cluster(
+        &options.cluster.bootstrap(),
+        options.timeout.min(ANSWER_TIMEOUT),
+        |view, answers| {
+            say_result(options.json, &to_json(view, answers), &to_text(view, answers));
+        },
+    )
 }
 
 fn to_text(view: &View, answers: &[Answered<'_>]) -> String {

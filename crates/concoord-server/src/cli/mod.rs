@@ -7,6 +7,7 @@ mod admin;
 mod bench;
 mod call;
 mod client_errors;
+mod cluster_options;
 mod descendants;
 mod dns;
 mod exit;
@@ -43,9 +44,6 @@ use exit::{EXIT_CODES, Failure};
 use output::note;
 
 use crate::driver;
-
-/// The default of `--boot`: the address of the first replica on this host.
-const BOOTSTRAP: &str = "127.0.0.1:14000";
 
 /// How long a command may take to look up names.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,7 +92,7 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Show or add the keys that sign backups
+    /// Copy or rotate the cluster key, and create or revoke tokens for programs
     #[command(subcommand)]
     Key(key::Command),
     /// Measure the rate and the latency of calls

@@ -5,20 +5,20 @@ use std::time::Duration;
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use serde_json::{Value as Json, json};
 
+use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::json::to_json;
 use super::locks::{self, full_class};
 use super::output::{harmless, say_result, table};
-use super::{BOOTSTRAP, seconds};
+use super::seconds;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct Options {
     #[command(subcommand)]
     action: Option<Action>,
-    /// address:port of a replica, or several separated by commas
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP, global = true)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -58,8 +58,10 @@ impl Object {
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
-    let client =
-        Client::connect(&options.boot, ClientOptions { timeout, ..ClientOptions::default() })?;
+    let client = Client::connect(
+        &options.cluster.bootstrap(),
+        ClientOptions { timeout, ..ClientOptions::default() },
+    )?;
     match &options.action {
         None => list(&client, options, ""),
         Some(Action::List { class }) => list(&client, options, &full_class(class)),

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use clap::builder::RangedI64ValueParser;
 use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
+use concoord_auth::{Credentials, KeyStore};
 use concoord_core::durable::Snapshot;
 use concoord_core::objects;
 use concoord_core::snapshot::SnapshotMetadata;
@@ -21,6 +22,7 @@ use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::cluster_options::{KeyOption, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say};
 use super::{python, runtime, seconds};
@@ -70,6 +72,14 @@ pub(super) struct Options {
     /// Data folder; implies -w [default: concoord-ADDRESS-PORT in the current folder]
     #[arg(long, value_name = "FOLDER")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) key: KeyOption,
+    /// Append the audit log to this file, as JSON lines [default: the ordinary log]
+    #[arg(long, value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Serve metrics to other hosts at this address, without authentication
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    metrics: Option<SocketAddr>,
     /// The Python that hosts objects of Python classes
     #[arg(long)]
     python: Option<PathBuf>,
@@ -152,6 +162,7 @@ pub(super) fn run(
     let ip = own_address(options.addr.as_deref())?;
     let boot = options.boot.as_deref().map(str::parse::<Bootstrap>).transpose()?;
     let mut bootstrap = boot.as_ref().map(Bootstrap::addresses).unwrap_or_default();
+    let key_file = key_file(options, boot.as_ref())?;
     let listener = listen(ip, options.port)?;
     let address = reachable(listener.local_addr().map_err(Failure::failed)?);
     // All replicas may have the same list, so ignore the own address. If the list has no other one,
@@ -165,6 +176,9 @@ pub(super) fn run(
     let mut config = configure(options, address, bootstrap, installed);
     config.join_names = boot.filter(Bootstrap::has_names);
     config.restore = backup;
+    config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
+    let boot = options.boot.as_ref().map(|boot| with_key(boot, &key_file));
+    config.key_file = key_file;
     if let Some(domain) = options.domainname.clone().filter(|_| !options.route53) {
         config.dns = Some(name_server(options, domain, address.ip())?);
     }
@@ -175,10 +189,34 @@ pub(super) fn run(
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
-        let serving = serve(listener, config, options.boot.clone(), may_create);
+        let serving = serve(listener, config, boot, may_create);
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+/// Returns the key file, and creates it if necessary. It must exist before clients can connect.
+fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Failure> {
+    let credentials = match boot {
+        Some(boot) if !options.key.is_given() => boot.credentials().clone(),
+        _ => options.key.credentials(),
+    };
+    let path = credentials.path();
+    // A new key can't be that of an existing cluster. The default file is created nevertheless: the
+    // first replica may be about to start on this host.
+    match (credentials, boot) {
+        (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
+        _ => KeyStore::load_or_create(&path),
+    }?;
+    Ok(path)
+}
+
+fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
+    let listener = TcpListener::bind(address).map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --metrics"))
+    })?;
+    listener.set_nonblocking(true).map_err(Failure::failed)?;
+    Ok(listener)
 }
 
 /// Fails if the class is a mistyped built-in one, and names that one.
@@ -276,7 +314,7 @@ fn failure(error: &RunError) -> Failure {
         RunError::Config(_) => Exit::Usage,
         RunError::Object(_) => Exit::Object,
         RunError::Storage(_) => Exit::Storage,
-        RunError::System(_) | RunError::Stopped(_) => Exit::Failed,
+        RunError::Keys(_) | RunError::System(_) | RunError::Stopped(_) => Exit::Failed,
     };
     Failure::new(exit, name_options(error.to_string()))
 }
@@ -307,6 +345,10 @@ async fn report_waiting(
         }
         if let Err(Error::Unreachable { attempts, .. }) = connected {
             note(format!("No replica to join yet ({attempts}); trying again.{advice}"));
+        } else if let Err(Error::Denied(_)) = connected {
+            note(
+                "Waiting for the key of the cluster. Run on a member: `concoord key show | ssh HOST concoord key add`",
+            );
         } else if started.elapsed() >= REMINDER_INTERVAL {
             note(format!(
                 "Still joining. The leader must be able to connect to {address}; its log says if it \
@@ -412,6 +454,7 @@ fn configure(
     };
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
+    config.audit_log.clone_from(&options.audit_log);
     config.learner = options.learner;
     config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));

@@ -4,16 +4,16 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use concoord::{Bootstrap, transport};
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{ClientHello, Hello, Welcome, read_message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 use tokio::runtime::LocalRuntime;
 use tokio::time::timeout;
 
 use super::exit::{Exit, Failure};
-use super::{addresses, runtime};
+use super::runtime;
 use crate::connection::{Connection, FrameBudget, ReadError, Reader};
 use crate::dialer::greet;
 
@@ -32,10 +32,14 @@ impl ReplicaConnection {
         let runtime = runtime()?;
         let mut reasons = Vec::new();
         let mut exit = Exit::Unreachable;
-        for address in addresses(boot, limit)? {
+        let mut denial = None;
+        let bootstrap: Bootstrap = boot.parse()?;
+        let credentials = bootstrap.credentials();
+        for address in bootstrap.look_up(limit)? {
             let greeted = runtime.block_on(within(limit.min(CONNECT_TIMEOUT), async {
-                greet(TcpStream::connect(address).await?, &Hello::Client(ClientHello::default()))
-                    .await
+                let (stream, channel) =
+                    concoord::tokio::connect(address, credentials.clone(), limit).await?;
+                greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {
                 Ok((connection, mut reader, Welcome::Client { .. })) => {
@@ -50,9 +54,21 @@ impl ReplicaConnection {
                 Ok((.., Welcome::Peer { .. } | Welcome::Removed(_))) => {
                     "it expects a replica, not a client".into()
                 }
+                Ok((.., Welcome::Denied(reason))) => {
+                    denial = Some((address, reason));
+                    continue;
+                }
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    denial = Some((address, transport::describe_denial(&error, credentials)));
+                    continue;
+                }
                 Err(error) => error.to_string(),
             };
             reasons.push(format!("{address}: {reason}"));
+        }
+        if let Some((address, reason)) = denial {
+            let text = format!("no access to the replica at {address}: {reason}");
+            return Err(Failure::new(Exit::Refused, text));
         }
         let reasons = reasons.join("; ");
         Err(Failure::new(exit, format!("no replica answers ({reasons}); name others with -b")))

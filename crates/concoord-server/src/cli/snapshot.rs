@@ -8,16 +8,17 @@ use std::time::Duration;
 use bytes::BytesMut;
 use concoord_auth::{KeyStore, Signature, Signed};
 use concoord_core::durable::{Snapshot, SnapshotSummary};
-use concoord_core::protocol::{Answer, Request, SnapshotHeader};
+use concoord_core::protocol::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_core::snapshot::{self, SnapshotError, SnapshotMetadata, Writer};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 use tempfile::NamedTempFile;
 
+use super::cluster_options::{ClusterOptions, KeyOption};
 use super::exit::{Exit, Failure};
 use super::output::{fields, note, say_result};
 use super::replica_connection::ReplicaConnection;
-use super::{BOOTSTRAP, key, replica, seconds};
+use super::{replica, seconds};
 use crate::date::utc;
 
 /// Maximum bytes of one read or write of the file.
@@ -40,9 +41,8 @@ pub(super) enum Command {
 pub(super) struct Save {
     /// The file to write
     file: PathBuf,
-    /// address:port of a replica, or several separated by commas, or their domain name
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// How long the replica may send nothing, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
     timeout: Duration,
@@ -66,6 +66,8 @@ pub(super) struct Restore {
 pub(super) struct Show {
     /// A file that `concoord snapshot save` wrote
     file: PathBuf,
+    #[command(flatten)]
+    key: KeyOption,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -75,21 +77,21 @@ pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
     let (shown, json) = match command {
         Command::Save(options) => (save(options)?, options.json),
         Command::Restore(Restore { file, trust, options }) => {
-            let (backup, signer) = read(file)?;
+            let key_file = options.key.credentials().path();
+            let (backup, signer) = read(file, &key_file)?;
             if signer.is_none() && !trust {
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
-                     origin, use --trust, or accept the key of its author: \
-                     `concoord key show | ssh HOST concoord key add`",
-                    key::path()?.display(),
+                     origin, use --trust, or name the key file of its cluster with --key",
+                    key_file.display(),
                     file.display()
                 );
                 return Err(Failure::new(Exit::Refused, text));
             }
             return replica::run(options, installed, Some(backup));
         }
-        Command::Show(Show { file, json }) => {
-            let ((metadata, snapshot), signer) = read(file)?;
+        Command::Show(Show { file, key, json }) => {
+            let ((metadata, snapshot), signer) = read(file, &key.credentials().path())?;
             let object_bytes = snapshot.object.as_ref().map(|object| object.len() as u64);
             (describe(&metadata, &snapshot, object_bytes, signer)?, *json)
         }
@@ -104,16 +106,15 @@ type Backup = (SnapshotMetadata, Snapshot);
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 fn save(options: &Save) -> Result<Json, Failure> {
     let file = options.file.as_path();
-    let keys = key::own_keys().map_err(|failure| {
-        note(format!("the backup is not signed, so `restore` needs --trust: {}", failure.message));
-    });
-    let key = keys.as_ref().ok().map(|keys| keys.ring().signing_key());
     let unwritten = |error| not_written(file, &error);
-    let mut connection = ReplicaConnection::open(&options.boot, options.timeout)?;
+    let mut connection = ReplicaConnection::open(&options.cluster.bootstrap(), options.timeout)?;
     connection.send(&Request::Backup).map_err(broken)?;
     let (metadata, header) = loop {
         match connection.receive(options.timeout).map_err(broken)? {
             Answer::Backup(metadata, header) => break (metadata, header),
+            Answer::Admin(AdminResponse::Refused(reason)) => {
+                return Err(Failure::new(Exit::Refused, reason));
+            }
             Answer::NoBackup(reason) => return Err(Failure::failed(reason)),
             _ => {}
         }
@@ -121,6 +122,11 @@ fn save(options: &Save) -> Result<Json, Failure> {
     let Some(bytes) = header.bytes() else {
         return Err(Failure::failed("the replica announced an invalid size of the backup"));
     };
+
+    let keys = KeyStore::load(&options.cluster.key_file()?).map_err(|error| {
+        note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
+    });
+    let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
 
     // Write to a temporary file, which is deleted if it is not completed.
     let folder = file
@@ -186,9 +192,9 @@ fn progress(bytes: u64) -> ProgressBar {
     ProgressBar::new(bytes).with_style(style.expect("the template is valid"))
 }
 
-/// Reads a backup. Returns it with the id of the key that has signed it, if that is one of this
-/// user.
-fn read(file: &Path) -> Result<(Backup, Option<String>), Failure> {
+/// Reads a backup. Returns it with the id of the key that has signed it, if the key file
+/// contains it.
+fn read(file: &Path, key_file: &Path) -> Result<(Backup, Option<String>), Failure> {
     let name = file.display();
     let unreadable = |error| Failure::failed(format!("{name} can't be read: {error}"));
     let mut opened = File::open(file).map_err(unreadable)?;
@@ -198,7 +204,7 @@ fn read(file: &Path) -> Result<(Backup, Option<String>), Failure> {
     let reader = BufReader::with_capacity(BUFFER_BYTES, opened.take(bytes));
 
     // Without a file of keys, none of them has signed the backup.
-    let keys = KeyStore::load(&key::path()?).ok();
+    let keys = KeyStore::load(key_file).ok();
     let signed_by = signature.as_ref().zip(keys.as_ref());
     let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
     let mut signed = Signed::new(signer, reader);

@@ -8,17 +8,17 @@ use concoord::{Attempts, Error, Status, status_of};
 use concoord_core::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use serde_json::{Value as Json, json};
 
+use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{Exit, Failure};
 use super::output::{grouped, harmless, say_result, table};
-use super::{BOOTSTRAP, addresses, seconds};
+use super::{addresses, seconds};
 use crate::date::{ago, in_words, is_recent, utc};
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct Options {
-    /// address:port of a replica, or several separated by commas, or their domain name
-    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
-    boot: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -29,7 +29,7 @@ pub(super) struct Options {
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let mut divergences = Vec::new();
-    show_cluster(&options.boot, options.timeout, |view, answers| {
+    show_cluster(&options.cluster.bootstrap(), options.timeout, |view, answers| {
         divergences = find_divergences(view, answers);
         say_result(options.json, &to_json(view, answers), &to_text(view, answers));
     })?;
@@ -115,7 +115,7 @@ pub(super) fn show_cluster(
     let Some(view) = first.view.clone() else {
         return Err(Failure::new(Exit::NotReady, reason(&first)));
     };
-    let answers = ask_all(&view, timeout);
+    let answers = ask_all(boot, &view, timeout);
     show(&view, &answers);
     for (member, _, answer) in &answers {
         // A witness may be ready, too, but it serves no calls.
@@ -138,11 +138,16 @@ pub(super) type Answered<'a> = (&'a Member, Role, Result<Status, String>);
 /// Returns the status of the first replica in the list that answers.
 pub(super) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
     let mut failures = Vec::new();
+    let mut denial = None;
     for address in addresses(boot, timeout)? {
-        match status_of(&address.to_string(), timeout) {
+        match status_of(&with_address(boot, address), timeout) {
             Ok(status) => return Ok(status),
+            Err(error @ Error::Denied(_)) => denial = Some(error),
             Err(error) => failures.push(format!("{address}: {}", why(&error))),
         }
+    }
+    if let Some(denial) = denial {
+        return Err(denial.into());
     }
     let message = format!("no replica answers ({}); name others with -b", failures.join("; "));
     Err(Failure::new(Exit::Unreachable, message))
@@ -159,11 +164,12 @@ fn why(error: &Error) -> String {
 }
 
 /// Requests the status of all members in parallel, so that this takes only one timeout.
-fn ask_all(view: &View, timeout: Duration) -> Vec<Answered<'_>> {
+fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a>> {
     thread::scope(|scope| {
         let mut requests = Vec::new();
         for (member, role) in &view.members {
-            let request = scope.spawn(move || status_of(&member.address.to_string(), timeout));
+            let request =
+                scope.spawn(move || status_of(&with_address(boot, member.address), timeout));
             requests.push((member, *role, request));
         }
         let mut answers = Vec::new();

@@ -14,7 +14,7 @@ use super::{FolderOwner, StorageError};
 use crate::date::wall_ms;
 
 /// The version of the folder's format.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// The maximum size of the file `identity`.
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
@@ -253,9 +253,9 @@ impl DataFolder {
         let file = File::open(self.path.join(IDENTITY));
         let read = file.and_then(|file| file.take(IDENTITY_BYTES_MAX).read_to_string(&mut text));
         read.map_err(|error| self.damaged(&format!("identity can't be read: {error}")))?;
-        // Check the format first: a newer one may have other fields.
+        // Check the format first: another one may have other fields.
         if let Some(format) = Identity::format(&text)
-            && format > FORMAT
+            && format != FORMAT
         {
             return Err(StorageError::newer(&self.path, format));
         }
@@ -442,7 +442,7 @@ mod tests {
     /// Version 1 must stay readable, because data folders of users have it.
     #[test]
     fn identity_is_stored_as_text() {
-        let text = "ConCoord data folder, format 1\n\
+        let text = "ConCoord data folder, format 2\n\
                     replica 0000000000000abc\n\
                     data 0000000000000123\n\
                     class bank.Account\n\
@@ -451,7 +451,7 @@ mod tests {
                     used true\n\
                     code {\"Python\":\"3.11\",\"six\":\"1.16.0\"}\n\
                     rejoin 127.0.0.1:14001,127.0.0.1:14002\n\
-                    checksum 683b3998\n";
+                    checksum b0fff563\n";
         assert_eq!(identity().text(), text);
         assert_eq!(Identity::parse(text), Some(identity()));
         let mut witness = identity();

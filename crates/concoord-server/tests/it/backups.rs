@@ -142,7 +142,7 @@ fn backup_of_unknown_origin_is_restored_only_on_request() {
     output_of(&["snapshot", "save", &file, "-b", &replica.address.to_string()]).unwrap();
     let as_other = |arguments: &[&str]| {
         let mut command = concoord(arguments);
-        command.env("XDG_CONFIG_HOME", &config);
+        command.env("CONCOORD_KEY_FILE", &config);
         command
     };
     let restore = ["snapshot", "restore", &file, "-a", "127.0.0.1", "-o", Counter::CLASS];

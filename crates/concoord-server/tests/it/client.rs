@@ -6,7 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{Call, Outcome, SessionId};
+use concoord_auth::{Channel, Token};
+use concoord_core::call::{Call, Outcome, SessionId, SessionPassword};
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Status, Welcome, read_message, take_frame,
@@ -17,18 +18,30 @@ use concoord_test::SOON;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::tls_stream::{TlsStream, token};
+
 pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: TlsStream,
     pending: BytesMut,
-    session: SessionId,
+    pub(crate) session: SessionId,
+    pub(crate) password: SessionPassword,
     sequence: u64,
 }
 
 impl Client {
     /// Connects to a replica and opens a session.
     pub(crate) fn open(address: SocketAddr) -> Self {
-        let mut client = Self::connect(address);
+        Self::open_as(address, "operator test")
+    }
+
+    /// Opens a session with a token that has this text.
+    pub(crate) fn open_as(address: SocketAddr, identity: &str) -> Self {
+        let mut client = Self::connect_as(address, identity);
         client.send(&Request::Open);
+        client.password = client.await_answer(|answer| match answer {
+            Answer::Password(password) => Some(password),
+            _ => None,
+        });
         client.session = client.await_answer(|answer| match answer {
             Answer::Opened(session) => Some(session),
             _ => None,
@@ -45,9 +58,13 @@ impl Client {
 
     /// Connects to a replica. Repeats that until the replica accepts clients.
     pub(crate) fn connect(address: SocketAddr) -> Self {
+        Self::connect_as(address, "operator test")
+    }
+
+    pub(crate) fn connect_as(address: SocketAddr, identity: &str) -> Self {
         let until = Instant::now() + SOON;
         loop {
-            let mut client = Self::dial(address);
+            let mut client = Self::dial(address, &token(identity));
             match client.greet() {
                 Welcome::Client { .. } => return client,
                 other => assert!(Instant::now() < until, "{other:?}"),
@@ -56,20 +73,28 @@ impl Client {
         }
     }
 
-    pub(crate) fn dial(address: SocketAddr) -> Self {
-        Self::on(TcpStream::connect(address).unwrap())
+    pub(crate) fn dial(address: SocketAddr, token: &Token) -> Self {
+        Self::on(TcpStream::connect(address).unwrap(), Channel::tls_client(token))
     }
 
     /// Uses a connection, which the other end may have opened.
-    pub(crate) fn on(stream: TcpStream) -> Self {
-        stream.set_read_timeout(Some(SOON)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self { stream, pending: BytesMut::new(), session: SessionId(0), sequence: 0 }
+    pub(crate) fn on(socket: TcpStream, channel: Channel) -> Self {
+        Self {
+            stream: TlsStream::new(socket, channel),
+            password: SessionPassword::default(),
+            pending: BytesMut::new(),
+            session: SessionId(0),
+            sequence: 0,
+        }
     }
 
     pub(crate) fn greet(&mut self) -> Welcome {
+        self.greet_with(&Hello::Client(ClientHello::default()))
+    }
+
+    pub(crate) fn greet_with(&mut self, hello: &Hello) -> Welcome {
         self.stream.write_all(&PREAMBLE).unwrap();
-        self.send(&Hello::Client(ClientHello::default()));
+        self.send(hello);
         self.receive().expect("it is answered")
     }
 
@@ -100,7 +125,7 @@ impl Client {
         }
     }
 
-    fn await_answer<T>(&mut self, mut wanted: impl FnMut(Answer) -> Option<T>) -> T {
+    pub(crate) fn await_answer<T>(&mut self, mut wanted: impl FnMut(Answer) -> Option<T>) -> T {
         loop {
             let answer = self.receive().expect("the connection stays open");
             if let Some(found) = wanted(answer) {

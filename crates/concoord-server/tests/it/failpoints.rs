@@ -6,7 +6,7 @@ use std::env;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -25,6 +25,7 @@ use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;
 
 use crate::processes::report;
+use crate::tls_stream::TlsStream;
 
 /// Configures [`replica_process`]: address, data folder, replicas to join, and the test's folder.
 const REPLICA: &str = "CONCOORD_TEST_REPLICA";
@@ -348,8 +349,7 @@ fn request_session(address: SocketAddr) {
     let mut bytes = BytesMut::from(&PREAMBLE[..]);
     write_frame(&Hello::Client(ClientHello::default()), &mut bytes);
     write_frame(&Request::Open, &mut bytes);
-    if let Ok(mut stream) = TcpStream::connect(address) {
-        stream.set_read_timeout(Some(SOON)).unwrap();
+    if let Ok(mut stream) = TlsStream::connect(address) {
         stream.write_all(&bytes).unwrap_or(());
         stream.read_to_end(&mut Vec::new()).map(drop).unwrap_or(());
     }

@@ -14,6 +14,9 @@ use concoord_test::{SOON, until};
 
 use crate::client::Client;
 use crate::processes::{Host, Load, Replica, bootstrap, client, leader, raise_file_limit, report};
+use crate::tls_stream::{
+    TlsStream, assert_bytes_are_refused, assert_plain_bytes_are_refused, exchange,
+};
 
 /// Twice the memory that the flood of arguments takes.
 const FLOOD_MIB_MAX: u64 = 640;
@@ -69,28 +72,10 @@ fn dial(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends bytes and reads until the replica closes the connection, which it must do.
-fn send(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = dial(address);
-    // The replica may close the connection earlier.
-    stream.write_all(bytes).unwrap_or(());
-    read_all(&mut stream)
-}
-
-fn read_all(stream: &mut TcpStream) -> Vec<u8> {
-    let mut back = Vec::new();
-    match stream.read_to_end(&mut back) {
-        Ok(_) => {}
-        // The replica closed the connection without reading everything.
-        Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
-    }
-    back
-}
-
 /// Opens a thousand idle connections, a quarter of them by clients.
 fn idle(address: SocketAddr) -> Vec<TcpStream> {
     let open = |nth| {
-        if nth % 4 == 0 { Client::connect(address).stream } else { dial(address) }
+        if nth % 4 == 0 { Client::connect(address).stream.socket } else { dial(address) }
     };
     (0..1000).map(open).collect()
 }
@@ -110,9 +95,9 @@ fn noise(address: SocketAddr) {
         let mut bytes = random(seed, 2000);
         // A capital letter would start an HTTP request.
         bytes[0] |= 0x80;
-        assert_eq!(send(address, &bytes), b"");
+        assert_plain_bytes_are_refused(address, &bytes);
         bytes[..PREAMBLE.len()].copy_from_slice(&PREAMBLE);
-        assert_eq!(send(address, &bytes), b"");
+        assert_bytes_are_refused(address, &bytes);
         let mut client = Client::connect(address);
         client.stream.write_all(&bytes).unwrap_or(());
         assert_eq!(client.receive::<Welcome>(), None);
@@ -126,7 +111,7 @@ fn header(length: u32) -> Vec<u8> {
 fn huge_lengths(address: SocketAddr) {
     for length in [1 << 17, 64 << 20, u32::MAX / 2, u32::MAX] {
         for _ in 0..20 {
-            assert_eq!(send(address, &[&PREAMBLE[..], &header(length)].concat()), b"");
+            assert_bytes_are_refused(address, &[&PREAMBLE[..], &header(length)].concat());
         }
     }
     for length in [CLIENT_FRAME_BYTES_MAX as u32 + 1, 64 << 20, u32::MAX] {
@@ -143,7 +128,7 @@ fn invalid_http(address: SocketAddr) {
         let mut stream = dial(address);
         stream.write_all(request.as_bytes()).unwrap_or(());
         stream.shutdown(std::net::Shutdown::Write).unwrap_or(());
-        let back = read_all(&mut stream);
+        let back = exchange(stream, b"");
         assert!(back.is_empty() || back.starts_with(b"HTTP/1.1 4"), "{back:?}");
     }
 }
@@ -152,7 +137,7 @@ fn tls(address: SocketAddr) {
     // A TLS handshake record (1.0 to 1.3) with a client hello of 508 bytes.
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &random(7, 506)].concat();
     for _ in 0..50 {
-        assert_eq!(send(address, &hello), b"");
+        assert_plain_bytes_are_refused(address, &hello);
     }
 }
 
@@ -169,8 +154,8 @@ fn slow_first_bytes(address: SocketAddr) {
 }
 
 fn drip(address: SocketAddr, bytes: &[u8]) {
-    let mut stream = dial(address);
-    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT / 20)).unwrap();
+    let mut stream = TlsStream::connect(address).unwrap();
+    stream.socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT / 20)).unwrap();
     let mut left = bytes.iter();
     until("it is disconnected", || {
         if let Some(byte) = left.next() {
@@ -196,9 +181,9 @@ fn unknown_methods(address: SocketAddr) {
     assert!(client.value() > 0);
 }
 
-fn call(arguments: Bytes) -> Request {
+fn call(session: SessionId, arguments: Bytes) -> Request {
     Request::Call(Call {
-        session: SessionId(1),
+        session,
         sequence: 1,
         method: "increment".into(),
         arguments,
@@ -209,18 +194,18 @@ fn call(arguments: Bytes) -> Request {
 /// Sends arguments above the limit in a frame of allowed size, then a frame of 64 MiB.
 fn oversized_arguments(address: SocketAddr) {
     let bytes = ARGUMENT_BYTES_MAX + (1 << 19);
-    let large = call(Bytes::from(vec![0; bytes]));
     let mut answer = None;
     // The replica may disconnect the client while others use up the room for large frames.
     until("it is answered", || {
-        let mut client = Client::connect(address);
+        let mut client = Client::open(address);
+        let large = call(client.session, Bytes::from(vec![0; bytes]));
         answer = client.try_send(&large).ok().and_then(|()| client.receive());
         answer.is_some()
     });
     let refusal = Refusal::TooLarge { bytes: bytes as u64, max: ARGUMENT_BYTES_MAX as u64 };
     assert_eq!(answer, Some(Answer::Reply { sequence: 1, outcome: Outcome::Refused(refusal) }));
     let mut frame = BytesMut::new();
-    write_frame(&call(Bytes::from(vec![0; 64 << 20])), &mut frame);
+    write_frame(&call(SessionId(1), Bytes::from(vec![0; 64 << 20])), &mut frame);
     let mut client = Client::connect(address);
     client.stream.write_all(&frame).unwrap_or(());
     assert_eq!(client.receive::<Welcome>(), None);
@@ -235,7 +220,6 @@ fn unfinished_frames(address: SocketAddr) {
         for _ in 0..64 {
             scope.spawn(|| {
                 let mut client = Client::connect(address);
-                client.stream.set_write_timeout(Some(SOON)).unwrap();
                 client.stream.write_all(&begun).unwrap_or(());
                 assert_eq!(client.receive::<Welcome>(), None);
             });

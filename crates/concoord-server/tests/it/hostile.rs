@@ -1,29 +1,16 @@
 //! Invalid and excessive input from the network.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::Write;
+use std::net::TcpStream;
 
 use bytes::BytesMut;
 use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, HELLO_BYTES_MAX};
 use concoord_core::protocol::{PREAMBLE, Request, Welcome, write_frame};
-use concoord_test::{SOON, until};
+use concoord_test::until;
 
 use crate::client::Client;
 use crate::threads::Running;
-
-/// Sends bytes. Returns what the replica sends until it closes the connection.
-fn send(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
-    stream.write_all(bytes).unwrap();
-    let mut back = Vec::new();
-    match stream.read_to_end(&mut back) {
-        Ok(_) => {}
-        // The replica closed the connection without reading everything.
-        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
-    }
-    back
-}
+use crate::tls_stream::{assert_bytes_are_refused, assert_plain_bytes_are_refused, token};
 
 #[test]
 fn invalid_bytes_close_only_their_own_connection() {
@@ -34,11 +21,11 @@ fn invalid_bytes_close_only_their_own_connection() {
     for first in [0x00, 0x16, 0x80, 0xff] {
         let mut bytes = noise.clone();
         bytes[0] = first;
-        assert_eq!(send(replica.address, &bytes), b"");
+        assert_plain_bytes_are_refused(replica.address, &bytes);
     }
     let after_preamble = [&PREAMBLE[..], &noise].concat();
-    assert_eq!(send(replica.address, &after_preamble), b"");
-    assert_eq!(send(replica.address, b"\xC0not our preamble at all"), b"");
+    assert_bytes_are_refused(replica.address, &after_preamble);
+    assert_bytes_are_refused(replica.address, b"\xC0not our preamble at all");
     client.increment();
     assert_eq!(client.value(), 1);
 }
@@ -49,7 +36,7 @@ fn frame_length_above_the_limit_closes_the_connection() {
     let header =
         |bytes: usize| [&u32::try_from(bytes).unwrap().to_le_bytes()[..], &[0; 8]].concat();
     let hello = [&PREAMBLE[..], &header(HELLO_BYTES_MAX + 1)].concat();
-    assert_eq!(send(replica.address, &hello), b"");
+    assert_bytes_are_refused(replica.address, &hello);
     let mut client = Client::connect(replica.address);
     client.stream.write_all(&header(CLIENT_FRAME_BYTES_MAX + 1)).unwrap();
     assert_eq!(client.receive::<Welcome>(), None);
@@ -66,7 +53,7 @@ fn invalid_message_closes_the_connection() {
 #[test]
 fn client_with_another_protocol_version_is_refused_with_a_reason() {
     let replica = Running::start(&[]).wait_until_serving();
-    let mut client = Client::dial(replica.address);
+    let mut client = Client::dial(replica.address, &token("operator test"));
     let mut preamble = PREAMBLE;
     preamble[7] += 1;
     client.stream.write_all(&preamble).unwrap();
@@ -77,11 +64,11 @@ fn client_with_another_protocol_version_is_refused_with_a_reason() {
 #[test]
 fn thousand_idle_connections_do_not_disturb_clients() {
     let replica = Running::start(&[]).wait_until_serving();
-    // Some connections send nothing, some a part of the preamble, and some belong to clients.
+    // Some connections send nothing, some a part of a TLS record, and some belong to clients.
     let idle: Vec<_> = (0..1000)
         .map(|number| {
             let mut stream = TcpStream::connect(replica.address).unwrap();
-            stream.write_all(&PREAMBLE[..number % 8]).unwrap();
+            stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0][..number % 8]).unwrap();
             stream
         })
         .collect();
@@ -99,8 +86,7 @@ fn client_that_never_reads_is_disconnected() {
     let replica = Running::start(&[]).wait_until_serving();
     let mut client = Client::open(replica.address);
     let deaf = Client::connect(replica.address);
-    let mut writer = deaf.stream.try_clone().unwrap();
-    writer.set_write_timeout(Some(SOON)).unwrap();
+    let mut writer = deaf.stream;
     let mut asked = BytesMut::new();
     for _ in 0..1000 {
         write_frame(&Request::Interface(String::new()), &mut asked);

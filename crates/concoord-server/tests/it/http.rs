@@ -15,7 +15,7 @@ pub(crate) fn ask(address: SocketAddr, requests: &[&str]) -> String {
     for (at, request) in requests.iter().enumerate() {
         let last = at + 1 == requests.len();
         let connection = if last { "Connection: close\r\n" } else { "" };
-        write!(stream, "{request} HTTP/1.1\r\nHost: replica\r\n{connection}\r\n").unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\n{connection}\r\n").unwrap();
     }
     let mut back = String::new();
     stream.read_to_string(&mut back).unwrap();

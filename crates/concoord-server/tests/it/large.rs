@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client as Caller;
 use concoord::{Arguments, CallOptions, ObjectName, Options, Value};
-use concoord_core::call::{Call, Outcome, SessionId};
+use concoord_core::call::{Call, Outcome};
 use concoord_core::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
 use concoord_core::objects::map;
 use concoord_core::protocol::{Answer, Request};
@@ -100,16 +100,13 @@ fn client_that_does_not_read_uses_little_memory_and_delays_no_other() {
     let host = Host::new();
     let replica = host.start(&[]);
     let address = replica.address.to_string();
-    let session = concoord_server::runtime().unwrap().block_on(async {
+    concoord_server::runtime().unwrap().block_on(async {
         let caller = Caller::connect(&address, Options::default()).await.unwrap();
         call_all(&caller, vec![put(1, RESULT_BYTES_MAX - (8 << 10))]).await;
-        let session = caller.health().await.unwrap().session.unwrap();
-        // The client disappears without closing its session, as if its host had died.
-        std::mem::forget(caller);
-        SessionId(session)
     });
     let before = replica.resident_mib_max();
-    let mut reader = Client::connect(replica.address);
+    let mut reader = Client::open(replica.address);
+    let session = reader.session;
     let arguments = Arguments { positional: vec![Value::Int(1)], keyword: vec![] };
     for sequence in 1..=READS {
         reader.send(&Request::Call(Call {

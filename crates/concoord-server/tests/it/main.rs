@@ -8,6 +8,7 @@
     reason = "a failed test stops"
 )]
 
+mod attacks;
 mod aws;
 mod backups;
 mod calls;
@@ -20,6 +21,7 @@ mod flood;
 mod hosted;
 mod hostile;
 mod http;
+mod key_commands;
 mod large;
 mod lock_commands;
 mod lock_holder;
@@ -38,6 +40,7 @@ mod shutdown;
 mod snapshot_transfers;
 mod threads;
 mod tidy;
+mod tls_stream;
 mod witness;
 
 /// Other tests run this program again with only this test.

@@ -6,6 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use concoord::proxy::Counter;
+use concoord_auth::Channel;
+use concoord_auth::tls::server_config;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::protocol::{Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome};
 use concoord_core::view::{Member, ReplicaId};
@@ -16,6 +18,7 @@ use crate::client::Client;
 use crate::processes::{
     Host, Load, Replica, bootstrap, check_agreement, client, concoord, leader, report,
 };
+use crate::tls_stream::{KEYS, token};
 
 /// Far longer than any change takes, but shorter than a series of timeouts.
 const GAP_MAX: Duration = Duration::from_secs(5);
@@ -95,8 +98,10 @@ fn answer_as(member: Member) {
     thread::spawn(move || {
         let mut streams = Vec::new();
         for stream in listener.incoming() {
-            let mut peer = Client::on(stream.unwrap());
-            peer.stream.read_exact(&mut [0; PREAMBLE.len()]).unwrap();
+            let mut peer =
+                Client::on(stream.unwrap(), Channel::tls_server(server_config(KEYS.ring())));
+            let before_hello = token("replica").wire().len() + PREAMBLE.len();
+            peer.stream.read_exact(&mut vec![0; before_hello]).unwrap();
             let Some(Hello::Peer(_)) = peer.receive() else { continue };
             peer.send(&Welcome::Peer { member: member.clone(), view: None });
             streams.push(peer);
@@ -106,7 +111,7 @@ fn answer_as(member: Member) {
 
 /// Asks to become a member as the replica that answers at `member.address`, or as another one.
 fn ask_to_join(member: &Member, through: &Replica) -> Client {
-    let mut client = Client::dial(through.address);
+    let mut client = Client::dial(through.address, &token("replica"));
     client.stream.write_all(&PREAMBLE).unwrap();
     client.send(&Hello::Peer(PeerHello {
         member: member.clone(),

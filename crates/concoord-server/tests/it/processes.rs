@@ -17,10 +17,13 @@ use concoord_test::{SOON, until};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use tempfile::{NamedTempFile, TempDir};
 
+use crate::tls_stream::KEYS;
+
 pub(crate) fn concoord(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
     command.args(arguments).env_remove("VIRTUAL_ENV").env_remove("CONCOORD_LOG");
-    // The keys of the tests must not be those of their user.
+    command.env("CONCOORD_KEY_FILE", KEYS.path());
+    // The tests must not use the AWS keys of their user.
     command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
     command
 }

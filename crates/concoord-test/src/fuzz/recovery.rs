@@ -74,6 +74,7 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         worker_timeout: Duration::MAX,
         restore: None,
         refused_is_dead: false,
+        session_secret: [1; 32],
         greeting: Duration::from_millis(300),
     }
 }

@@ -7,12 +7,13 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use concoord_auth::{Channel, Credentials};
 
 use super::shared::{Inbox, Shared, Socket, State, WAIT_MAX, read_next};
 use crate::bootstrap::Bootstrap;
 use crate::names;
 use crate::route::Dial;
-use crate::same_host::connect_on_same_host;
+use crate::transport::{connect_on_same_host, tls_channel};
 
 /// How often the I/O thread checks for data while no answer is due. It does not block in a read
 /// then: otherwise the reply to a single call would wake this thread instead of the caller.
@@ -44,7 +45,7 @@ pub(super) fn run(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
             }
             Dial::Connect { address, within } => {
                 drop(state);
-                let connected = connect(address, within.min(loss_due));
+                let connected = connect(address, bootstrap.credentials(), within.min(loss_due));
                 let mut state = shared.lock();
                 shared.connected(&mut state, connected);
                 state
@@ -56,17 +57,17 @@ pub(super) fn run(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
 }
 
 impl Shared {
-    fn connected(&self, state: &mut State, connected: std::io::Result<TcpStream>) {
+    fn connected(&self, state: &mut State, connected: std::io::Result<(TcpStream, Channel)>) {
         let now = self.now();
         if state.closed {
             return;
         }
         match connected {
-            Ok(stream) => {
+            Ok((stream, channel)) => {
                 state.session.connected(now);
                 let inbox = Inbox { bytes: BytesMut::new(), buffer: vec![0; READ_BYTES] };
                 let link = state.session.link_number();
-                state.socket = Some(Socket { link, stream: Arc::new(stream), inbox });
+                state.socket = Some(Socket { link, stream: Arc::new(stream), channel, inbox });
                 state.wake_reader();
             }
             Err(error) => state.session.connect_failed(now, &error),
@@ -128,17 +129,19 @@ fn look_up(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
     });
 }
 
-fn connect(address: SocketAddr, within: Duration) -> std::io::Result<TcpStream> {
-    let stream = match connect_on_same_host(address) {
-        Ok(stream) => {
-            stream.set_nonblocking(false)?;
-            stream
-        }
-        Err(_) => connect_by_tcp(address, within)?,
+fn connect(
+    address: SocketAddr,
+    credentials: &Credentials,
+    within: Duration,
+) -> std::io::Result<(TcpStream, Channel)> {
+    let (stream, channel) = match connect_on_same_host(address, credentials) {
+        Ok(connected) => connected,
+        Err(_) => (connect_by_tcp(address, within)?, tls_channel(credentials)?),
     };
+    stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(WAIT_MAX))?;
     stream.set_write_timeout(Some(WAIT_MAX))?;
-    Ok(stream)
+    Ok((stream, channel))
 }
 
 fn connect_by_tcp(address: SocketAddr, within: Duration) -> std::io::Result<TcpStream> {

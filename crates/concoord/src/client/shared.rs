@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use concoord_auth::Channel;
 
 use super::completion_queue::BackgroundCalls;
 use super::io_thread;
@@ -55,6 +56,7 @@ pub(super) struct State {
 pub(super) struct Socket {
     pub(super) link: u64,
     pub(super) stream: Arc<TcpStream>,
+    pub(super) channel: Channel,
     pub(super) inbox: Inbox,
 }
 
@@ -313,15 +315,8 @@ impl State {
 
     /// Writes the output of the session, until the socket would block.
     pub(super) fn write(&mut self, now: Duration) {
-        let Some(socket) = self.socket.as_ref() else { return };
-        while socket.link == self.session.link_number() && !self.session.output().is_empty() {
-            match (&*socket.stream).write(self.session.output()) {
-                Ok(0) => self.session.connection_lost(now, "it accepts no more data".into()),
-                Ok(bytes) => self.session.written(now, bytes),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if is_timeout(&error) => return,
-                Err(error) => self.session.connection_lost(now, error.to_string()),
-            }
+        if let Some(Socket { link, stream, channel, .. }) = &mut self.socket {
+            self.session.write(now, *link, channel, |bytes| (&**stream).write(bytes));
         }
     }
 
@@ -336,18 +331,22 @@ impl State {
         if link != self.session.link_number() {
             return;
         }
+        let Some(socket) = self.socket.as_mut().filter(|socket| socket.link == link) else {
+            return;
+        };
         match read {
             Ok(0) => self.session.connection_lost(now, "it closed the connection".into()),
             Ok(count) => {
-                inbox.bytes.extend_from_slice(inbox.buffer.get(..count).unwrap_or_default());
-                self.session.received(now, &mut inbox.bytes);
+                let arrived = inbox.buffer.get(..count).unwrap_or_default();
+                match socket.channel.receive(arrived, &mut inbox.bytes) {
+                    Ok(()) => self.session.received(now, &mut inbox.bytes),
+                    Err(error) => self.session.channel_failed(now, &error),
+                }
             }
             Err(error) if is_timeout(&error) || error.kind() == ErrorKind::Interrupted => {}
             Err(error) => self.session.connection_lost(now, error.to_string()),
         }
-        if let Some(socket) = self.socket.as_mut().filter(|socket| socket.link == link) {
-            socket.inbox = inbox;
-        }
+        socket.inbox = inbox;
     }
 
     /// Wakes a waiting thread to read, if no thread does.

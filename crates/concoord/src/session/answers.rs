@@ -39,6 +39,7 @@ impl Session {
                 self.disconnect(now);
                 self.check_round();
             }
+            Welcome::Denied(why) => self.denied(now, why),
             Welcome::Refused(why) => self.rejected(now, address, why),
         }
     }
@@ -71,6 +72,7 @@ impl Session {
         let Link::Up(connection) = &mut self.link else { return };
         connection.answered();
         match answer {
+            Answer::Password(password) => self.password = password,
             Answer::Opened(id) => {
                 // Otherwise this is a late answer to a request of an earlier session.
                 if let Some(at) = connection.take_opening() {

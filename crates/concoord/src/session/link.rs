@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use concoord_auth::Channel;
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
 use concoord_core::protocol::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
@@ -16,6 +17,7 @@ use crate::Error;
 use crate::error::why_unconnected;
 use crate::origin;
 use crate::route::{Dial, REFUSED};
+use crate::transport::describe_denial;
 
 /// How long an answer may take before the session asks whether the replica is alive. It doubles
 /// with each such question, since a call may take minutes.
@@ -211,6 +213,7 @@ impl Session {
         let hello = ClientHello {
             class: self.class.clone(),
             session: self.cluster.zip(self.id),
+            password: self.password,
             origin: origin::here(),
         };
         write_frame(&Hello::Client(hello), &mut self.output);
@@ -223,16 +226,43 @@ impl Session {
     /// may be restarting.
     pub(crate) fn connect_failed(&mut self, now: Duration, error: &io::Error) {
         let Link::Connecting { address, .. } = self.link else { return };
-        let why = why_unconnected(error);
         if error.kind() != io::ErrorKind::ConnectionRefused {
-            return self.connection_lost(now, why);
+            return self.channel_failed(now, error);
         }
-        self.route.refused(now, address, why);
+        self.route.refused(now, address, why_unconnected(error));
         self.disconnect(now);
         self.check_round();
         if self.cluster.is_none() && self.route.all_refuse(now) {
             let attempts = self.route.attempts().clone();
             self.fail_queued_and_queries(&Error::Unreachable { attempts, timeout: REFUSED });
+        }
+    }
+
+    /// The driver could not create the channel, or could not decrypt what has arrived.
+    pub(crate) fn channel_failed(&mut self, now: Duration, error: &io::Error) {
+        // A firewall causes the same kind of error, but with an error number.
+        if error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none() {
+            self.denied(now, describe_denial(error, self.route.bootstrap().credentials()));
+        } else {
+            self.connection_lost(now, why_unconnected(error));
+        }
+    }
+
+    /// The replica does not accept the client's key or token.
+    pub(super) fn denied(&mut self, now: Duration, why: String) {
+        let (Link::Connecting { address, .. } | Link::Handshake { address, .. }) = self.link else {
+            return self.connection_lost(now, why);
+        };
+        let error = Error::Denied(format!("no access to the replica at {address}: {why}"));
+        let gives_up = self.route.denied(address, why);
+        self.disconnect(now);
+        self.check_round();
+        // Keep trying while the session may be alive: the key file may get a new token, or the
+        // address may belong to another cluster while this one restarts.
+        let may_be_alive = self.id.is_some() && now < self.disconnected_at + self.timeout;
+        if gives_up && !may_be_alive {
+            self.end_session();
+            self.fail_queued_and_queries(&error);
         }
     }
 
@@ -286,13 +316,35 @@ impl Session {
         }
     }
 
-    /// Returns the bytes to write to the connection. The driver reports with [`Session::written`]
-    /// how many it has written.
+    /// Sends the output through the channel of the connection with that number. Returns true if it
+    /// stopped because `write` would block.
+    pub(crate) fn write(
+        &mut self,
+        now: Duration,
+        link: u64,
+        channel: &mut Channel,
+        mut write: impl FnMut(&[u8]) -> io::Result<usize>,
+    ) -> bool {
+        while link == self.link_number && (!self.output().is_empty() || channel.has_output()) {
+            match channel.send(self.output(), &mut write) {
+                Ok(bytes) => self.written(now, bytes),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+                Err(error) => {
+                    self.connection_lost(now, error.to_string());
+                    break;
+                }
+            }
+        }
+        false
+    }
+
+    /// Returns the bytes that wait for [`Session::write`].
     pub(crate) fn output(&self) -> &[u8] {
         &self.output
     }
 
-    /// The driver has written this many bytes of the output.
+    /// The channel has taken this many bytes of the output.
     pub(crate) fn written(&mut self, now: Duration, bytes: usize) {
         self.output.advance(bytes);
         self.flush(now);

@@ -57,25 +57,26 @@ fn file_that_others_can_read_is_refused_with_the_command_that_helps() {
     let (_home, path) = home();
     KeyStore::load_or_create(&path).unwrap();
     for (mode, is_accepted) in [(0o604, false), (0o602, false), (0o400, true)] {
-        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         assert_eq!(KeyStore::load(&path).is_ok(), is_accepted, "{mode:o}");
     }
     // Only a file of root may be readable for a group.
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
     assert_eq!(KeyStore::load(&path).is_ok(), geteuid().is_root());
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     let refused = KeyStore::load(&path).unwrap_err().to_string();
     assert!(refused.ends_with("prevent it with `chmod 600`"), "{refused}");
 }
 
 #[test]
-fn file_of_another_user_is_refused() {
+fn folder_that_another_user_has_planted_is_refused() {
     if !geteuid().is_root() {
         return; // Only root can create such a file.
     }
-    let (_home, path) = home();
+    let (shared, path) = home();
     KeyStore::load_or_create(&path).unwrap();
-    chown(&path, Some(ANN), None).unwrap();
+    fs::set_permissions(&shared, Permissions::from_mode(0o1777)).unwrap();
+    chown(shared.path().join(".config"), Some(ANN), None).unwrap();
     assert!(matches!(KeyStore::load(&path).unwrap_err().problem, Problem::Foreign));
     let ann = User { uid: ANN, ..User::current() };
     assert!(read(&path, &ann).is_ok(), "ann called sudo");
@@ -98,22 +99,22 @@ fn key_that_sudo_creates_belongs_to_the_user_who_called_it() {
 }
 
 #[test]
-fn default_file_is_below_the_configuration_folder() {
-    let path = |config: Option<&str>, home: Option<&str>| {
-        default_path(config.map(PathBuf::from), home.map(PathBuf::from))
-    };
-    let at = |path: &str| Some(PathBuf::from(path));
-    assert_eq!(path(None, Some("/home/ann")), at("/home/ann/.config/concoord/keys"));
-    assert_eq!(path(Some("/config"), Some("/home/ann")), at("/config/concoord/keys"));
-    assert_eq!(path(Some("config"), Some("/home/ann")), at("/home/ann/.config/concoord/keys"));
-    assert_eq!(path(Some(""), None), None);
+fn file_that_root_edits_keeps_its_owner() {
+    if !geteuid().is_root() {
+        return; // Only root can give files to others.
+    }
+    let (_home, path) = home();
+    KeyStore::load_or_create(&path).unwrap();
+    chown(&path, Some(ANN), None).unwrap();
+    KeyStore::add(&path, &ClusterKey::generate(), Place::Last).unwrap();
+    assert_eq!(fs::metadata(&path).unwrap().uid(), ANN);
 }
 
 #[test]
 fn key_is_replaced_in_three_steps_and_comments_stay() {
     let (_home, path) = home();
     let mut store = KeyStore::load_or_create(&path).unwrap();
-    let (old, new) = (store.ring().signing_key().clone(), ClusterKey::generate());
+    let (old, new) = (store.ring().primary().clone(), ClusterKey::generate());
     let [old_id, new_id] = [&old, &new].map(|key| key.public().id());
     assert!(!store.reload_if_changed().unwrap());
 
@@ -125,13 +126,13 @@ fn key_is_replaced_in_three_steps_and_comments_stay() {
     assert!(store.reload_if_changed().unwrap());
     assert_eq!(ids(&store), [new_id.as_str(), &old_id]);
 
-    KeyStore::remove(&path, old.public()).unwrap();
+    KeyStore::remove(&path, &old.public().id()).unwrap();
     assert!(store.reload_if_changed().unwrap());
     assert_eq!(ids(&store), [new_id]);
     let text = fs::read_to_string(&path).unwrap();
     assert_eq!(text, format!("{HEADER}{}\n", *new.to_text()));
 
-    let error = KeyStore::remove(&path, new.public()).unwrap_err();
+    let error = KeyStore::remove(&path, &new.public().id()).unwrap_err();
     assert!(matches!(error.problem, Problem::Empty));
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
 }
@@ -172,7 +173,7 @@ fn damaged_file_is_reported_once_and_previous_keys_remain() {
     assert!(store.reload_if_changed().unwrap_err().is_missing());
     assert!(!store.reload_if_changed().unwrap());
     fs::write(&path, text).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     assert!(store.reload_if_changed().unwrap());
 }
 
@@ -180,7 +181,7 @@ fn damaged_file_is_reported_once_and_previous_keys_remain() {
 fn client_connects_with_a_token_or_as_an_operator() {
     let (home, path) = home();
     let store = KeyStore::load_or_create(&path).unwrap();
-    let key = store.ring().signing_key();
+    let key = store.ring().primary();
     let operator = Identity::Operator(User::current().name);
     assert_eq!(read_token(&path).unwrap(), Token::sign(key, &operator).unwrap());
 

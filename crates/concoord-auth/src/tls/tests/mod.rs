@@ -17,7 +17,7 @@ fn ring() -> KeyRing {
 }
 
 fn token(ring: &KeyRing) -> Token {
-    Token::sign(ring.signing_key(), &web()).unwrap()
+    Token::sign(ring.primary(), &web()).unwrap()
 }
 
 fn web() -> Identity {
@@ -99,7 +99,7 @@ fn client_recognizes_replica_and_replica_recognizes_client() {
 #[test]
 fn replica_with_two_keys_serves_clients_of_both() {
     let (old, new) = (ring(), ring());
-    let both = KeyRing::new(new.signing_key().clone(), vec![old.signing_key().clone()]);
+    let both = KeyRing::new(new.primary().clone(), vec![old.primary().clone()]);
     for ring in [old, new] {
         assert!(connect(client_config(&token(&ring)), &server_config(&both)).is_established());
     }
@@ -110,8 +110,8 @@ fn client_of_another_cluster_is_refused_with_an_explanation() {
     let (ours, theirs) = (ring(), token(&ring()));
     let error = connect(client_config(&theirs), &server_config(&ours)).client_result.unwrap_err();
     let id = theirs.replicas().id();
-    let text = explain(&error, &theirs);
-    assert!(text.starts_with(&format!("the replica does not accept key {id}: ")), "{text}");
+    let text = explain(&error, Some(theirs.replicas())).to_string();
+    assert_eq!(text, format!("its cluster does not use key {id}"));
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn replica_with_another_key_is_refused_with_an_explanation() {
     let (token, other) = (token(&ring()), ClusterKey::generate());
     let connected = connect(client_config(&token), &impostor(&spki(other.public()), &other));
     let error = connected.client_result.unwrap_err();
-    let text = format!("the other side does not have key {}", token.replicas().id());
-    assert_eq!(explain(&error, &token), text);
+    let text = format!("it can't prove that it has key {}", token.replicas().id());
+    assert_eq!(explain(&error, Some(token.replicas())).to_string(), text);
 }
 
 #[test]

@@ -658,3 +658,14 @@ fn object_that_was_created_with_arguments_stays() {
     harness.call(1, 7, &semaphore("a"), "__concoordinit__");
     assert!(!is_there(&harness, "a"), "it was made anew without any");
 }
+
+#[test]
+fn revocation_has_the_latest_time_of_leader_operator_and_earlier_revocations() {
+    let mut harness = Harness::new();
+    harness.time = 100;
+    for (sequence, operator_ms, expected) in [(1, 50, 100), (2, 300, 300), (3, 200, 300)] {
+        let arguments = vec!["web".into(), Value::Int(operator_ms)];
+        harness.call_with(1, sequence, &ObjectName::default(), crate::protocol::REVOKE, arguments);
+        assert_eq!(harness.machine.state.revocations["web"], expected);
+    }
+}

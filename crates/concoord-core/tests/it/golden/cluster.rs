@@ -229,6 +229,7 @@ impl Cluster {
             disk_timeout: Duration::from_secs(1),
             worker_timeout: Duration::from_secs(5),
             refused_is_dead: false,
+            session_secret: [1; 32],
             greeting: Duration::from_millis(300),
         };
         node.replica = Some(match recovered {

@@ -93,6 +93,7 @@ impl World {
             disk_timeout: Duration::from_secs(1),
             worker_timeout: Duration::from_secs(5),
             refused_is_dead: self.refused_is_dead,
+            session_secret: [1; 32],
             greeting: Duration::from_millis(300),
         };
         slot.replica = Some(match recovered {

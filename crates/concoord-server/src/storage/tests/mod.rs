@@ -241,10 +241,10 @@ fn folder_of_another_replica_or_a_newer_version_is_refused() {
     );
     let identity = folder.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();
-    fs::write(&identity, text.replace("format 1", "format 2")).unwrap();
+    fs::write(&identity, text.replace("format 2", "format 3")).unwrap();
     assert_eq!(
         refusal(folder.path()),
-        "DIR has format 2, which this version does not support: use the version that wrote it, or \
+        "DIR has format 3, which this version does not support: use the version that wrote it, or \
          a later one"
     );
 }

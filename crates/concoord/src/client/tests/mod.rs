@@ -299,9 +299,12 @@ fn server_that_is_no_replica_is_an_error() {
 
 /// Starts a server that sends these bytes to each client. Returns its address.
 fn start_other_server(greeting: &'static [u8]) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
+    let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = reserved.local_addr().unwrap();
+    let listener = crate::transport::listen_on_same_host(address).unwrap();
+    listener.set_nonblocking(false).unwrap();
     thread::spawn(move || {
+        let _reserved = reserved;
         // Keep the connections open. Closing them could discard the greeting.
         let mut connections = Vec::new();
         for mut connection in listener.incoming().flatten() {

@@ -1,0 +1,111 @@
+//! Finds the file with the key or token of this process.
+
+use std::env;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+
+use nix::unistd::{AccessFlags, access};
+
+use crate::key_file::{KeyFileError, read_token};
+use crate::token::Token;
+use crate::user::User;
+use crate::{key, token};
+
+/// The environment variable that names the file with the keys or the token.
+pub const KEY_FILE_VARIABLE: &str = "CONCOORD_KEY_FILE";
+
+/// Where the keys or the token of a process are. The file may not exist.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Credentials {
+    /// In a file that the user has named.
+    Named(PathBuf),
+    /// In the default file of the user, or of the one who called sudo.
+    #[default]
+    Default,
+}
+
+impl Credentials {
+    /// Selects the `given` file, or else that in [`KEY_FILE_VARIABLE`], or else the default file.
+    #[must_use]
+    pub fn find(given: Option<&Path>) -> Self {
+        let variable = env::var_os(KEY_FILE_VARIABLE).filter(|path| !path.is_empty());
+        match given.or_else(|| variable.as_ref().map(Path::new)) {
+            // The file is read again later, when the process may have another current folder.
+            Some(path) => Self::Named(absolute(path).unwrap_or_else(|_| path.into())),
+            None => Self::Default,
+        }
+    }
+
+    /// Returns the path of the file.
+    ///
+    /// The default file is `concoord/keys` below `XDG_CONFIG_HOME` or `~/.config`. If the user can't
+    /// create that file, it is `/var/tmp/concoord-UID/keys`.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        match self {
+            Self::Named(path) => path.clone(),
+            Self::Default => {
+                default_path(env::var_os("XDG_CONFIG_HOME").map(PathBuf::from), &User::current())
+            }
+        }
+    }
+
+    /// Reads the token in the file. If the file contains keys, returns an operator's token.
+    ///
+    /// # Errors
+    /// If the file can't be read, contains neither, or is not private.
+    pub fn token(&self) -> Result<Token, KeyFileError> {
+        read_token(&self.path())
+    }
+}
+
+/// Returns whether a text contains a key or a token. People paste them where a path belongs.
+#[must_use]
+pub fn contains_secret(text: &str) -> bool {
+    // The id of the key and the encoded secret follow the prefix.
+    const ENCODED_BYTES_MIN: usize = 50;
+    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    let mut rests = [key::PREFIX, token::PREFIX].into_iter().flat_map(|it| text.split(it).skip(1));
+    rests.any(|rest| rest.bytes().take_while(is_encoded).count() >= ENCODED_BYTES_MIN)
+}
+
+fn default_path(config: Option<PathBuf>, user: &User) -> PathBuf {
+    // The XDG standard says that relative paths must be ignored.
+    let config = config.filter(|folder| folder.is_absolute());
+    let config = config.or_else(|| Some(user.home.as_ref()?.join(".config")));
+    match config.map(|folder| folder.join("concoord/keys")) {
+        Some(path) if path.exists() || can_create(&path, user) => path,
+        // Unlike /tmp, this folder survives a reboot. Unlike XDG_RUNTIME_DIR, sudo can't hide it.
+        _ => format!("/var/tmp/concoord-{}/keys", user.uid).into(),
+    }
+}
+
+/// Returns whether the user can create this file with its folders. The answer must be the same
+/// with sudo, so this also checks the permission bits, which `access` ignores for root.
+fn can_create(path: &Path, user: &User) -> bool {
+    let existing = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)));
+    let Some((folder, found)) = existing else { return false };
+    let write_bit = if found.uid() == user.uid { 0o200 } else { 0o002 };
+    found.mode() & write_bit != 0 && access(folder, AccessFlags::W_OK).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn default_file_is_in_the_configuration_folder_unless_that_is_read_only() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path();
+        let uid = home.metadata().unwrap().uid();
+        let user = User { uid, home: Some(home.into()), ..User::current() };
+        assert_eq!(default_path(None, &user), home.join(".config/concoord/keys"));
+        assert_eq!(default_path(Some("relative".into()), &user), default_path(None, &user));
+        assert_eq!(default_path(Some(home.join("xdg")), &user), home.join("xdg/concoord/keys"));
+        fs::set_permissions(home, fs::Permissions::from_mode(0o555)).unwrap();
+        assert_eq!(default_path(None, &user), Path::new(&format!("/var/tmp/concoord-{uid}/keys")));
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds out who is at the other end of a connection, and closes the connection once that identity
+//! is no longer valid.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use concoord_auth::{
+    Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, TokenError, User, announced_bytes,
+};
+use concoord_core::protocol::Welcome;
+use jiff::Timestamp;
+
+use super::{AuditLog, ReplicaKeys, Source};
+use crate::connection::{Connection, ReadError, Reader};
+use crate::replica_handle::ReplicaHandle;
+
+pub(crate) struct Authenticator {
+    keys: Rc<ReplicaKeys>,
+    audit: Rc<AuditLog>,
+    /// Knows the revocations.
+    replica: ReplicaHandle,
+    /// The user who has started this replica.
+    user: User,
+    tracked: RefCell<Vec<Tracked>>,
+}
+
+/// An open connection whose identity was proven with `key`.
+struct Tracked {
+    connection: Weak<Connection>,
+    identity: Identity,
+    source: Source,
+    key: PublicKey,
+}
+
+/// Why a connection has no valid identity.
+#[derive(Debug, thiserror::Error)]
+enum AuthenticationError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error("the token was revoked ({0}): create a new one with `concoord key client`")]
+    Revoked(Identity),
+    #[error(
+        "the replica belongs to user {owner}, and uid {uid} has no token. {owner} can create one with \
+         `concoord key client NAME --call '*' -o FILE`; name that file in {KEY_FILE_VARIABLE}"
+    )]
+    OtherUser { owner: String, uid: u32 },
+}
+
+impl Authenticator {
+    pub(crate) fn new(keys: Rc<ReplicaKeys>, audit: Rc<AuditLog>, replica: ReplicaHandle) -> Self {
+        Self { keys, audit, replica, user: User::current(), tracked: RefCell::default() }
+    }
+
+    /// Reads the token of a new connection, and returns its identity. If there is none, tells the
+    /// other end and the audit log why.
+    pub(crate) async fn authenticate(
+        &self,
+        connection: &Rc<Connection>,
+        reader: &mut Reader,
+        source: Source,
+    ) -> Option<Identity> {
+        match self.identify(connection, reader, source).await {
+            Ok(identity) => return Some(identity),
+            Err(AuthenticationError::Read(ReadError::Closed)) => {}
+            Err(error) => {
+                let reason = error.to_string();
+                self.audit.refusal("connection_refused", error.identity(), source, &reason);
+                connection.send(&Welcome::Denied(reason));
+            }
+        }
+        None
+    }
+
+    async fn identify(
+        &self,
+        connection: &Rc<Connection>,
+        reader: &mut Reader,
+        source: Source,
+    ) -> Result<Identity, AuthenticationError> {
+        let token = loop {
+            match announced_bytes(&reader.pending)? {
+                Some(bytes) if bytes <= reader.pending.len() => {
+                    break reader.pending.split_to(bytes);
+                }
+                _ => reader.fill().await?,
+            };
+        };
+        // On the Unix socket, the kernel has identified the user.
+        if let Source::User(uid) = source
+            && *token == NO_TOKEN
+        {
+            let owner = self.user.name.clone();
+            return match uid {
+                0 => Ok(Identity::Operator("root".into())),
+                _ if uid == self.user.uid => Ok(Identity::Operator(owner)),
+                _ => Err(AuthenticationError::OtherUser { owner, uid }),
+            };
+        }
+        // The client may have read a newer version of the same file.
+        self.keys.reload();
+        let key = self.keys.ring().signer(&token).ok_or(TokenError::UnknownKey)?;
+        let identity = self.keys.ring().verify(&token, Timestamp::now())?;
+        self.check(&identity, key)?;
+        self.track(connection, identity.clone(), source, key);
+        Ok(identity)
+    }
+
+    /// Makes [`Self::tick`] check this connection.
+    pub(crate) fn track(
+        &self,
+        connection: &Rc<Connection>,
+        identity: Identity,
+        source: Source,
+        key: PublicKey,
+    ) {
+        let connection = Rc::downgrade(connection);
+        self.tracked.borrow_mut().push(Tracked { connection, identity, source, key });
+    }
+
+    /// Closes the connections whose identity is no longer valid.
+    pub(crate) fn tick(&self) {
+        self.keys.reload();
+        self.tracked.borrow_mut().retain(|Tracked { connection, identity, source, key }| {
+            let Some(connection) = connection.upgrade() else { return false };
+            let Err(error) = self.check(identity, *key) else { return true };
+            self.audit.refusal("connection_closed", Some(identity), *source, &error.to_string());
+            connection.close();
+            false
+        });
+    }
+
+    /// Checks what may change while a connection is open.
+    fn check(&self, identity: &Identity, key: PublicKey) -> Result<(), AuthenticationError> {
+        if !self.keys.ring().keys().any(|accepted| accepted.public() == key) {
+            return Err(TokenError::UnknownKey.into());
+        }
+        if identity.has_expired(Timestamp::now()) {
+            return Err(TokenError::Expired(identity.clone()).into());
+        }
+        let revoked_at = identity.client_name().and_then(|name| self.replica.revoked_at(name));
+        if revoked_at.is_some_and(|time| identity.is_revoked_at(time)) {
+            return Err(AuthenticationError::Revoked(identity.clone()));
+        }
+        Ok(())
+    }
+}
+
+impl AuthenticationError {
+    /// Returns the identity in a genuine token.
+    const fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::Revoked(identity) | Self::Token(TokenError::Expired(identity)) => Some(identity),
+            Self::Read(_) | Self::Token(_) | Self::OtherUser { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Decides which requests of a client reach the replica.
+
+use std::cell::RefCell;
+
+use concoord_auth::{Identity, MissingRight, Right, SessionPasswords};
+use concoord_core::call::{Access, Call, Outcome, Refusal, SessionId, SessionPassword};
+use concoord_core::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
+use concoord_core::protocol::{AdminResponse, Answer, Request};
+
+use crate::replica_handle::ReplicaHandle;
+
+/// The identity of one client connection, and the sessions that it may use.
+pub(crate) struct Authorizer {
+    identity: Identity,
+    /// The class that calls mean if they name none.
+    default_class: String,
+    replica: ReplicaHandle,
+    /// The sessions that were opened on this connection, or resumed with their password.
+    sessions: RefCell<Vec<SessionId>>,
+}
+
+/// Why a request is not allowed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Denial {
+    #[error(transparent)]
+    MissingRight(#[from] MissingRight),
+    #[error(
+        "client {0} is not an operator, and this request needs the cluster key: run the command as \
+         the user of a replica, or copy the key with `concoord key show | ssh HOST concoord key add`"
+    )]
+    NotOperator(String),
+    #[error("only a replica may connect as a peer")]
+    NotReplica,
+    #[error("session {0} belongs to another client")]
+    ForeignSession(SessionId),
+    #[error("the name of the object or method is too long")]
+    LongName,
+}
+
+impl Authorizer {
+    pub(crate) fn new(identity: Identity, default_class: String, replica: ReplicaHandle) -> Self {
+        Self { identity, default_class, replica, sessions: RefCell::default() }
+    }
+
+    pub(crate) const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Records that a session was opened on this connection. Returns its password.
+    pub(crate) fn open_session(&self, session: SessionId) -> Option<SessionPassword> {
+        self.sessions.borrow_mut().push(session);
+        Some(SessionPassword(self.passwords()?.compute(session.0, &self.identity)))
+    }
+
+    /// Lets this connection use a session that was opened on an earlier one.
+    pub(crate) fn resume_session(
+        &self,
+        session: SessionId,
+        password: SessionPassword,
+    ) -> Result<(), Denial> {
+        // A witness can't check the password. Its welcome sends the client to the leader.
+        let Some(passwords) = self.passwords() else { return Ok(()) };
+        if !passwords.is_valid(&password.0, session.0, &self.identity) {
+            return Err(Denial::ForeignSession(session));
+        }
+        self.sessions.borrow_mut().push(session);
+        Ok(())
+    }
+
+    fn passwords(&self) -> Option<SessionPasswords> {
+        self.replica.session_secret().map(SessionPasswords::new)
+    }
+
+    pub(crate) fn check(&self, request: &Request) -> Result<(), Denial> {
+        match request {
+            Request::Open | Request::Interface(_) | Request::Status => Ok(()),
+            Request::Call(call) => {
+                self.check_session(call.session)?;
+                self.check_call(call)
+            }
+            Request::Cancel(call) => self.check_session(call.session),
+            Request::KeepAlive(session)
+            | Request::Acknowledge { session, .. }
+            | Request::Close(session) => self.check_session(*session),
+            Request::Admin(_) | Request::Backup | Request::Keys(_) => self.check_operator(),
+        }
+    }
+
+    fn check_session(&self, session: SessionId) -> Result<(), Denial> {
+        if self.sessions.borrow().contains(&session) {
+            Ok(())
+        } else {
+            Err(Denial::ForeignSession(session))
+        }
+    }
+
+    fn check_operator(&self) -> Result<(), Denial> {
+        self.identity.client_name().map_or(Ok(()), |name| Err(Denial::NotOperator(name.into())))
+    }
+
+    fn check_call(&self, call: &Call) -> Result<(), Denial> {
+        // Operators may call everything.
+        if self.identity.client_name().is_none() {
+            return Ok(());
+        }
+        // A denial quotes the names, also in the audit log.
+        let Call { object, method, .. } = call;
+        if object.name.len() > NAME_BYTES_MAX || method.len() > METHOD_BYTES_MAX {
+            return Err(Denial::LongName);
+        }
+        let right = match self.replica.access(call) {
+            Access::Read => Right::Read,
+            Access::Write => Right::Call,
+            Access::Reset => Right::Admin,
+            Access::List => return Ok(self.identity.check_list()?),
+            Access::Revoke => return self.check_operator(),
+        };
+        let class = if object.class.is_empty() { &self.default_class } else { &object.class };
+        Ok(self.identity.check(right, class, &object.name, method)?)
+    }
+}
+
+impl Denial {
+    /// Returns the answer to the denied request; `None` if the connection must be closed.
+    pub(crate) fn answer(&self, request: &Request) -> Option<Answer> {
+        let text = self.to_string();
+        match (self, request) {
+            (Self::ForeignSession(_), _) => None,
+            (_, Request::Call(call)) => {
+                let outcome = Outcome::Refused(Refusal::Denied(text));
+                Some(Answer::Reply { sequence: call.sequence, outcome })
+            }
+            _ => Some(Answer::Admin(AdminResponse::Refused(text))),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The keys of a running replica. They follow its key file.
+
+use std::cell::{Ref, RefCell};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use concoord_auth::tls::{ServerConfig, server_config};
+use concoord_auth::{Channel, ClusterKey, KeyError, KeyFileError, KeyRing, KeyStore, Place};
+use concoord_core::protocol::KeyChange;
+use tokio::task::spawn_blocking;
+
+use super::AuditLog;
+
+pub(crate) struct ReplicaKeys {
+    store: RefCell<KeyStore>,
+    /// The TLS configuration for the keys in `store`.
+    tls: RefCell<Arc<ServerConfig>>,
+    audit: Rc<AuditLog>,
+}
+
+/// Why the key file was not changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyChangeError {
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    File(#[from] KeyFileError),
+}
+
+impl ReplicaKeys {
+    /// Reads the key file, and creates it if it does not exist.
+    pub(crate) fn open(path: &Path, audit: Rc<AuditLog>) -> Result<Self, KeyFileError> {
+        let store = KeyStore::load_or_create(path)?;
+        let keys = Self { tls: server_config(store.ring()).into(), store: store.into(), audit };
+        keys.report();
+        Ok(keys)
+    }
+
+    pub(crate) fn ring(&self) -> Ref<'_, KeyRing> {
+        Ref::map(self.store.borrow(), KeyStore::ring)
+    }
+
+    /// Returns the channel for an accepted TCP connection.
+    pub(crate) fn channel(&self) -> Channel {
+        // The client may have read a newer version of the same file.
+        self.reload();
+        Channel::tls_server(Arc::clone(&self.tls.borrow()))
+    }
+
+    /// Reads the key file again if it has changed.
+    pub(crate) fn reload(&self) {
+        let reloaded = self.store.borrow_mut().reload_if_changed();
+        match reloaded {
+            Ok(true) => {
+                self.tls.replace(server_config(&self.ring()));
+                self.report();
+            }
+            Ok(false) => {}
+            Err(error) => tracing::warn!("this replica keeps its previous keys: {error}"),
+        }
+    }
+
+    /// Persists a change of the key file and applies it. Returns a description without the secret.
+    pub(crate) async fn change(&self, change: KeyChange) -> Result<String, KeyChangeError> {
+        let path = self.store.borrow().path().to_owned();
+        let edited = spawn_blocking(move || edit(&path, &change)).await;
+        self.reload();
+        edited.expect("editing the file does not panic")
+    }
+
+    fn report(&self) {
+        let ids: Vec<_> = self.ring().keys().map(|key| key.public().id()).collect();
+        tracing::info!("keys in {}: {}", self.store.borrow().path().display(), ids.join(", "));
+        self.audit.change("keys", &ids.into());
+    }
+}
+
+fn edit(path: &Path, change: &KeyChange) -> Result<String, KeyChangeError> {
+    // If the file was deleted, an edit would create one without the keys that are in use.
+    let before = KeyStore::load(path)?;
+    match change {
+        KeyChange::Accept(text) => {
+            let key: ClusterKey = text.parse()?;
+            KeyStore::add(path, &key, Place::Last)?;
+            Ok(format!("key {} is accepted", key.public().id()))
+        }
+        KeyChange::MakePrimary(text) => {
+            let key: ClusterKey = text.parse()?;
+            KeyStore::add(path, &key, Place::First)?;
+            Ok(format!("key {} is the primary key", key.public().id()))
+        }
+        KeyChange::Remove(id) if before.ring().keys().all(|key| key.public().id() != *id) => {
+            Ok(format!("key {id} is not in its key file"))
+        }
+        KeyChange::Remove(id) => {
+            KeyStore::remove(path, id)?;
+            Ok(format!("key {id} is removed"))
+        }
+    }
+}

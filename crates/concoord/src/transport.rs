@@ -1,0 +1,140 @@
+//! The two ways from a client to a replica: a Unix socket on the same host, and TLS.
+//!
+//! A Unix socket takes less processor time, and needs no key: the kernel tells each end the user of
+//! the other one. The socket's name contains the address of the replica. The name is abstract: it
+//! belongs to the network namespace, as the address does, and disappears with the process.
+//!
+//! Any user may take that name before the replica does, to steal tokens or to grant false locks. So
+//! a client uses the socket only if it trusts the user at the other end. Otherwise it uses TLS,
+//! where the replica must prove that it has the cluster key.
+//!
+//! The client reads its key file for each connection. So it follows a key rotation without a
+//! restart.
+
+use std::io;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixListener;
+
+use concoord_auth::{Channel, Credentials, KEY_FILE_VARIABLE, User};
+use rustix::net::sockopt::socket_peercred;
+use rustix::net::{
+    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
+};
+use rustix::process::geteuid;
+
+/// Maximum connections that the replica has not accepted yet.
+const BACKLOG: i32 = 1024;
+
+/// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
+/// The listener does not block.
+///
+/// # Errors
+/// If another process uses the name.
+pub fn listen_on_same_host(address: SocketAddr) -> io::Result<UnixListener> {
+    let socket = socket()?;
+    bind(&socket, &name(address)?)?;
+    listen(&socket, BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Connects to the replica at that address if it runs on this host and can be trusted. Does not
+/// wait, and returns a stream that does not block.
+///
+/// # Errors
+/// If the client must use TLS.
+pub(crate) fn connect_on_same_host(
+    address: SocketAddr,
+    credentials: &Credentials,
+) -> io::Result<(TcpStream, Channel)> {
+    // The address may have moved to another host since the replica started here.
+    UdpSocket::bind((address.ip(), 0))?;
+    let socket = socket()?;
+    connect(&socket, &name(address)?)?;
+    let replica = socket_peercred(&socket)?.uid;
+    let is_default = *credentials == Credentials::Default;
+    let token = if is_default && replica == geteuid() {
+        None
+    } else {
+        let is_trusted = User::current().trusts(replica.as_raw());
+        match credentials.token() {
+            Ok(token) if is_trusted => Some(token),
+            // Root without a key of its own may connect to the replicas of all users.
+            Err(error)
+                if is_default && error.is_missing() && (is_trusted || geteuid().is_root()) =>
+            {
+                None
+            }
+            Ok(_) | Err(_) => return Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    };
+    // All streams are read and written alike, so the rest of the client needs only one type.
+    Ok((socket.into(), Channel::unix_client(token.as_ref())))
+}
+
+/// Returns the channel for a TCP connection to a replica.
+///
+/// # Errors
+/// [`io::ErrorKind::PermissionDenied`] if there is no usable key or token.
+pub(crate) fn tls_channel(credentials: &Credentials) -> io::Result<Channel> {
+    let text = match credentials.token() {
+        Ok(token) => return Ok(Channel::tls_client(&token)),
+        Err(error) if error.is_missing() => "it requires a key or a token".into(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
+}
+
+/// Describes a connection that failed for lack of the right key: the reason, the identity that the
+/// client has used, and how to get a valid one.
+#[must_use]
+pub fn describe_denial(reason: &io::Error, credentials: &Credentials) -> String {
+    let used = match credentials.token() {
+        Ok(token) => {
+            format!("This client is `{}`, by {}", token.claim(), credentials.path().display())
+        }
+        Err(error) if error.is_missing() => {
+            format!("User {} has none in {}", User::current().name, error.path().display())
+        }
+        Err(_) => return reason.to_string(),
+    };
+    format!(
+        "{reason}. {used}. An operator of the cluster creates a token with \
+         `concoord key client NAME --call '*' -o FILE`; name that file in {KEY_FILE_VARIABLE}. \
+         Or, for full control: `concoord key show | ssh HOST concoord key add`"
+    )
+}
+
+fn socket() -> io::Result<OwnedFd> {
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    Ok(socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?)
+}
+
+fn name(address: SocketAddr) -> io::Result<SocketAddrUnix> {
+    Ok(SocketAddrUnix::new_abstract_name(format!("concoord/{address}").as_bytes())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use super::*;
+
+    #[test]
+    fn client_reaches_the_replica_at_its_address_only() {
+        let connect_on_same_host = |address| connect_on_same_host(address, &Credentials::Default);
+        let address = "127.9.9.9:14000".parse().unwrap();
+        assert!(connect_on_same_host(address).is_err());
+        let listener = listen_on_same_host(address).unwrap();
+        assert!(listen_on_same_host(address).is_err(), "the name is taken");
+        let (mut stream, _) = connect_on_same_host(address).unwrap();
+        let (mut accepted, _) = listener.accept().unwrap();
+        accepted.write_all(b"welcome").unwrap();
+        let mut welcome = [0; 7];
+        stream.read_exact(&mut welcome).unwrap();
+        assert_eq!(&welcome, b"welcome");
+        assert!(connect_on_same_host("127.9.9.9:14001".parse().unwrap()).is_err());
+        drop(listener);
+        assert!(connect_on_same_host(address).is_err());
+    }
+}
