@@ -7,6 +7,7 @@
 pub mod dns_answer;
 pub mod dns_query;
 pub mod frames;
+pub mod handshake;
 pub mod hello;
 mod input;
 pub mod recovery;
@@ -20,10 +21,11 @@ pub mod wal_record;
 pub type Run = fn(&[u8]);
 
 /// All targets by name.
-pub const TARGETS: [(&str, Run); 10] = [
+pub const TARGETS: [(&str, Run); 11] = [
     ("dns_answer", dns_answer::run),
     ("dns_query", dns_query::run),
     ("frames", frames::run),
+    ("handshake", handshake::run),
     ("hello", hello::run),
     ("recovery", recovery::run),
     ("segments", segments::run),

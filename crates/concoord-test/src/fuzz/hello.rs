@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::HELLO_BYTES_MAX;
 use concoord_core::protocol::{
-    Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome, read_message, take_frame,
+    Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Status, Welcome, read_message, take_frame,
     write_frame,
 };
 use concoord_core::replica::{Config, Event, Replica};
@@ -31,6 +31,12 @@ pub fn run(bytes: &[u8]) {
         1 => greeted(phase, input.rest()),
         _ => welcomed(phase, input.rest()),
     }
+}
+
+/// Returns the status of a replica that serves.
+#[must_use]
+pub fn status() -> Status {
+    replica(2).0.status()
 }
 
 /// Returns a replica that looks for its old cluster, one that joins, or a member.
@@ -62,7 +68,8 @@ fn greeted(phase: u8, bytes: &[u8]) {
             }
             live(&mut replica, ticks, ticks + 20, |_| {});
         }
-        Ok(Hello::Client(_)) | Err(_) => {}
+        Ok(Hello::Client(hello)) => drop(replica(phase).0.answer_client_hello(&hello)),
+        Err(_) => {}
     }
 }
 

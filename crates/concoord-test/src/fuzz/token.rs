@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::input::Input;
 
 /// A constant key, so that each input has the same effect every time.
-static KEY: LazyLock<ClusterKey> = LazyLock::new(|| {
+pub(super) static KEY: LazyLock<ClusterKey> = LazyLock::new(|| {
     "concoord-key-29b88fd4-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8".parse().unwrap()
 });
 

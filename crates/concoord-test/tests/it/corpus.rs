@@ -33,7 +33,10 @@ fn each_target_has_a_program_and_a_corpus() {
         let stem = |path: &PathBuf| path.file_stem().unwrap().to_owned();
         folder(folder_name).iter().map(stem).collect::<Vec<_>>()
     };
-    let targets = fuzz::TARGETS.map(|(name, _)| OsString::from(name));
+    let mut targets = fuzz::TARGETS.map(|(name, _)| OsString::from(name)).to_vec();
+    // This one needs the server, so only the fuzzer runs it.
+    targets.push("http".into());
+    targets.sort();
     assert_eq!(names("fuzz_targets"), targets);
     assert_eq!(names("corpus"), targets);
 }
