@@ -163,6 +163,10 @@ impl Setup {
         }
         command.arg(env!("CARGO_BIN_EXE_concoord")).args(["replica", "-o", self.kind.class()]);
         command.args(["-a", &address(host).to_string(), "-p", &PORT.to_string()]);
+        // Each host has its own copy of the key.
+        let keys = self.folder.join(format!("keys{host}"));
+        fs::copy(self.folder.join("keys"), &keys).expect("the run has a key");
+        command.arg("--key").arg(keys);
         if self.witness == Some(host) {
             command.arg("--witness");
         } else {

@@ -1,9 +1,11 @@
 //! The faults that a cluster must survive while clients call it.
 
 use std::fs;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use concoord_auth::{Credentials, KeyStore};
 use concoord_test::{Random, until};
 use rustix::process::Signal;
 
@@ -40,10 +42,11 @@ pub(crate) enum Fault {
     DiskError,
     SlowDisk,
     PowerLoss,
+    RotateKey,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::None,
         Self::Kill,
         Self::KillLeader,
@@ -65,6 +68,7 @@ impl Fault {
         Self::DiskError,
         Self::SlowDisk,
         Self::PowerLoss,
+        Self::RotateKey,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -90,6 +94,7 @@ impl Fault {
             Self::DiskError => "disk-error",
             Self::SlowDisk => "slow-disk",
             Self::PowerLoss => "power-loss",
+            Self::RotateKey => "rotate-key",
         }
     }
 
@@ -118,6 +123,7 @@ impl Fault {
             Self::DiskError => "a replica's syncs fail with EIO",
             Self::SlowDisk => "a replica's syncs take up to a second longer",
             Self::PowerLoss => "cut the power of all disks at once, then replay their journals",
+            Self::RotateKey => "replace the cluster key, and remove the old one; no call may fail",
         }
     }
 
@@ -174,6 +180,7 @@ impl Fault {
             Self::DiskError => fail_syncs(cluster, *random.choose(&cluster.hosts())),
             Self::SlowDisk => slow_syncs(cluster, random, hold),
             Self::PowerLoss => cut_power(cluster, random),
+            Self::RotateKey => rotate_key(cluster),
         }
     }
 
@@ -359,4 +366,15 @@ fn cut_power(cluster: &mut Cluster, random: &mut Random) {
         faulty_disk::restore_power(&cluster.setup.data(*host));
     }
     restart_all(cluster, random);
+}
+
+fn rotate_key(cluster: &Cluster) {
+    let keys = KeyStore::load(&Credentials::find(None).path()).expect("the run has a key");
+    let old = keys.ring().primary().public().id();
+    for words in [&["key", "rotate"][..], &["key", "remove", &old]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
+        let output = command.args(words).args(["-b", &cluster.bootstrap()]).output();
+        let output = output.expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+    }
 }

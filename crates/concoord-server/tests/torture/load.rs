@@ -120,6 +120,8 @@ pub(crate) struct Load {
 }
 
 struct Shared {
+    /// Whether the fault may make calls fail.
+    may_fail: bool,
     kind: Kind,
     bootstrap: String,
     begin: Instant,
@@ -132,8 +134,15 @@ struct Shared {
 }
 
 impl Load {
-    pub(crate) fn start(kind: Kind, bootstrap: String, seed: u64, file: PathBuf) -> Self {
+    pub(crate) fn start(
+        kind: Kind,
+        bootstrap: String,
+        seed: u64,
+        file: PathBuf,
+        may_fail: bool,
+    ) -> Self {
         let shared = Arc::new(Shared {
+            may_fail,
             kind,
             bootstrap,
             begin: Instant::now(),
@@ -331,6 +340,7 @@ impl<'a> Caller<'a> {
         };
         let expected = match &result {
             Ok(_) => matches!(ended, CallOutcome::Answered(_)),
+            Err(_) if !self.shared.may_fail => false,
             Err(error) => error.outcome_unknown() || ended == CallOutcome::NotRun,
         };
         if !expected {
@@ -350,7 +360,8 @@ impl<'a> Caller<'a> {
         let client = if let Some(client) = &self.client {
             client
         } else {
-            let timeout = TIMEOUTS[self.nth % TIMEOUTS.len()];
+            let timeout =
+                TIMEOUTS[if self.shared.may_fail { self.nth % TIMEOUTS.len() } else { 0 }];
             let options = Options {
                 class: Some(self.shared.kind.class().into()),
                 timeout,

@@ -33,6 +33,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use concoord_auth::{KEY_FILE_VARIABLE, KeyStore};
 
 use crate::faults::Fault;
 use crate::load::Kind;
@@ -231,7 +232,9 @@ fn run_in_namespaces(run: &Run) -> Result<serde_json::Value, String> {
     }
     let said = run.folder.join("run.log");
     let log = std::fs::File::create(&said).expect("the folder exists");
-    command.env("RUST_BACKTRACE", "0");
+    let keys = run.folder.join("keys");
+    KeyStore::load_or_create(&keys).expect("the folder exists");
+    command.env("RUST_BACKTRACE", "0").env(KEY_FILE_VARIABLE, keys);
     let command = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
     let mut child = command.spawn().expect("setpriv is installed (Debian: util-linux)");
     let limit = Duration::from_secs(run.seconds * 3 + 120);

@@ -89,7 +89,8 @@ impl Run {
             cluster.check_agreement();
             holders.finish(faults)
         } else {
-            let load = Load::start(self.kind, bootstrap, self.seed, file);
+            let may_fail = self.fault != Fault::RotateKey;
+            let load = Load::start(self.kind, bootstrap, self.seed, file, may_fail);
             load.wait_for_progress();
             let faults = self.inject(&mut cluster, &mut random, &|| load.check());
             load.wait_for_progress();
