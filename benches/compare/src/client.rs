@@ -43,7 +43,7 @@ impl Client {
                 Self::Etcd(Box::new(client.kv_client()))
             }
             System::Redis => {
-                let client = redis::Client::open(format!("redis://{first}/"))?;
+                let client = redis::Client::open(format!("redis+unix://{first}"))?;
                 Self::Redis(client.get_multiplexed_async_connection().await?)
             }
             System::ZooKeeper => {

@@ -163,7 +163,7 @@ async fn concoord(program: &Path, folder: Option<&Path>) -> Result<(Vec<String>,
     Ok((endpoints, processes))
 }
 
-/// Returns ports that were free a moment ago, because etcd and Redis can't choose their own.
+/// Returns ports that were free a moment ago, because etcd and ZooKeeper can't choose their own.
 fn free_ports<const N: usize>() -> Result<[u16; N]> {
     let mut held = Vec::new();
     let mut ports = [0; N];
@@ -225,14 +225,14 @@ fn zookeeper(folder: &Path) -> Result<(Vec<String>, Vec<Child>)> {
 }
 
 fn redis(folder: &Path, durable: bool) -> Result<(Vec<String>, Vec<Child>)> {
-    let [port] = free_ports::<1>()?;
+    let socket = std::path::absolute(folder.join("socket"))?.display().to_string();
     let mut command = quiet("redis-server");
-    command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
+    command.args(["--port", "0", "--unixsocket", &socket, "--save", ""]);
     let log = if durable {
         ["--appendonly", "yes", "--appendfsync", "always"]
     } else {
         ["--appendonly", "no", "--appendfsync", "no"]
     };
     command.args(log).arg("--dir").arg(folder);
-    Ok((vec![format!("127.0.0.1:{port}")], vec![command.spawn().context("redis-server")?]))
+    Ok((vec![socket], vec![command.spawn().context("redis-server")?]))
 }

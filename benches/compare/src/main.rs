@@ -70,7 +70,9 @@ fn main() -> Result<()> {
 fn save(file: &Path, figures: &Value) -> Result<()> {
     std::fs::write(file, format!("{figures:#}\n"))
         .with_context(|| format!("{}", file.display()))?;
-    println!("\nAll figures: {}", file.display());
+    println!("\nClients use Unix sockets for ConCoord and Redis, and plain TCP for other systems.");
+    println!("The replicas of ConCoord use TLS among themselves.");
+    println!("All figures: {}", file.display());
     Ok(())
 }
 
