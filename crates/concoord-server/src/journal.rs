@@ -1,12 +1,27 @@
 //! The journal of a worker: the requests that bring a new worker to the same state.
 //!
-//! A journal consists of a base, which is a saved state, and all requests since then. When a worker
-//! crashes, a new one restores the base and runs the requests again. Answers that the core has
-//! already received are dropped.
+//! # The problem
 //!
-//! If the crash is caused by a call, the journal finds it: the new worker runs all calls that the
-//! crashed one had not answered, one by one. If it crashes at one of them and the next worker does
-//! so, too, then this call is the cause.
+//! A worker runs the code of users, so it may crash or hang. The core has already applied the
+//! entries, and may have deleted them. So the server must be able to rebuild the objects by itself.
+//!
+//! # The steps
+//!
+//! 1. The journal stores a saved state of the objects, and all requests since then.
+//! 2. When the requests become too many, it gets a newer state and deletes those before it.
+//! 3. When a worker crashes, a new one restores the saved state and runs the requests again.
+//!
+//! # Invariants
+//!
+//! - Each worker runs the calls in the order of the log.
+//! - The core receives each answer once. The journal drops repeated answers.
+//! - The journal skips a call only if the core says so, since all replicas must skip the same calls.
+//!
+//! # Failures
+//!
+//! - A call crashes the worker: the new worker runs the unanswered calls one by one. If two workers
+//!   in a row crash at the same call, the journal reports it ([`Event::CallCrashed`]).
+//! - Workers crash repeatedly while they save or restore a state: the snapshot or the restore fails.
 
 mod requests;
 #[cfg(test)]
@@ -34,10 +49,10 @@ pub(crate) struct Journal {
     apply_timeout: Duration,
     load_timeout: Duration,
     /// The state that a new worker starts from; `None` for that after the object was loaded.
-    base: Option<Bytes>,
+    saved_state: Option<Bytes>,
     /// Earlier bases. Another thread frees them, because this takes long.
     outdated: Vec<Bytes>,
-    /// The requests since the base.
+    /// The requests since the saved state.
     requests: Requests,
     /// The greatest number of a call whose answer the core has received.
     delivered: u64,
@@ -71,7 +86,7 @@ pub(crate) struct Journal {
 /// What the current worker has received and answered, besides [`Requests`].
 #[derive(Default)]
 struct Progress {
-    /// Whether the worker has received the base.
+    /// Whether the worker has received the saved state.
     base_sent: bool,
     /// The answers that the worker still owes, in order.
     awaited: VecDeque<Awaited>,
@@ -156,7 +171,7 @@ impl Journal {
         None
     }
 
-    /// Requests a new base if too many calls would have to run again. If the state has sets, the
+    /// Requests a newer state if too many calls would have to run again. If the state has sets, the
     /// core requests it, because the log must name the index of a checkpoint.
     fn limit_size(&mut self) -> Option<Event> {
         if self.is_own_snapshot_pending || !self.requests.exceed_limit(self.limit_factor) {
@@ -179,7 +194,7 @@ impl Journal {
     }
 
     fn restore(&mut self, state: Bytes) {
-        self.outdated.extend(self.base.replace(state));
+        self.outdated.extend(self.saved_state.replace(state));
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.base_sent = false;
@@ -212,9 +227,9 @@ impl Journal {
         }
         if !self.progress.base_sent {
             self.progress.base_sent = true;
-            if let Some(base) = self.base.clone() {
+            if let Some(saved_state) = self.saved_state.clone() {
                 self.expect(Awaited::Restored, now);
-                return NextMessage::RestoreState(base);
+                return NextMessage::RestoreState(saved_state);
             }
         }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
@@ -363,7 +378,7 @@ impl Journal {
             Ok(SavedState { bytes, .. }) => {
                 self.limit_factor = 1;
                 self.own_snapshot_ended(number);
-                self.outdated.extend(self.base.replace(bytes.clone()));
+                self.outdated.extend(self.saved_state.replace(bytes.clone()));
                 self.requests.remove_until_state(number);
                 (number < OWN_SNAPSHOTS).then_some(Event::Snapshot(number, Ok(bytes)))
             }
@@ -417,7 +432,7 @@ impl Journal {
 
     #[cfg(test)]
     pub(crate) fn base_is(&self, state: &Bytes) -> bool {
-        self.base.as_ref() == Some(state)
+        self.saved_state.as_ref() == Some(state)
     }
 
     /// Whether a new worker must not be started until the core has decided what to do.
@@ -426,7 +441,7 @@ impl Journal {
     }
 
     /// Handles the end of the worker, whether it crashed or was killed. Returns an event for the
-    /// core if there is one. The next worker starts from the base.
+    /// core if there is one. The next worker starts from the saved state.
     pub(crate) fn worker_ended(&mut self) -> Option<Event> {
         let progress = std::mem::take(&mut self.progress);
         let unfinished_snapshot = self.requests.unfinished_snapshot();

@@ -1,4 +1,4 @@
-//! The requests of a journal since its base, and which of them the current worker has received.
+//! The requests of a journal since its saved state, and which of them the worker has received.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -7,11 +7,11 @@ use bytes::BytesMut;
 use concoord_core::limits::LOG_BYTES_MAX;
 use concoord_core::protocol::{HostedCall, SKIPPED, ToWorker, write_frame};
 
-/// Bytes of calls since the base, after which the journal requests a snapshot to make a new base.
+/// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the core requests one earlier, which serves as well.
 const JOURNAL_BYTES_MAX: usize = 4 * LOG_BYTES_MAX;
 
-/// Number of calls since the base, after which the same happens. Replaying them takes a second.
+/// Number of calls since the saved state, after which the same happens. Replaying them takes a second.
 pub(super) const JOURNAL_CALLS_MAX: usize = 256 << 10;
 
 /// Memory that a call takes besides its arguments, in bytes.

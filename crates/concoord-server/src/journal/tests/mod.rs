@@ -67,7 +67,7 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
     assert_eq!(journal.requests, only_sent(last + 1));
     journal.receive(done(last + 1), Instant::now()).unwrap();
     journal.worker_ended();
-    assert_eq!(send(&mut journal), 2, "the base and the call after it");
+    assert_eq!(send(&mut journal), 2, "the saved state and the call after it");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     journal.receive(done(1), Instant::now()).unwrap();
     let sets_found = journal.receive_state(2, Ok(state(true)));
     assert!(matches!(sets_found, Some(Event::SetsFound(2))));
-    assert!(journal.base.is_none());
+    assert!(journal.saved_state.is_none());
     journal.add(WorkerAction::Checkpoint(3));
     journal.add(apply(4));
     assert_eq!(send(&mut journal), 2);
