@@ -57,7 +57,7 @@ impl Channel {
     }
 
     fn tls(mut connection: Connection, expected: Option<PublicKey>) -> Self {
-        // `SEND_BYTES_MAX` is the limit.
+        // `send` passes at most `SEND_BYTES_MAX` at a time, so rustls needs no limit of its own.
         connection.set_buffer_limit(None);
         Self { tls: Some(Box::new(connection)), expected, output: BytesMut::new() }
     }
@@ -78,7 +78,8 @@ impl Channel {
         data: &[u8],
         write: impl FnOnce(&[u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        // Write the token and the hello at once: a replica that denies the token closes the socket.
+        // Send the token and the hello in one write: a replica that denies the token closes the
+        // socket.
         if self.tls.is_none() && !self.output.is_empty() && !data.is_empty() {
             self.output.extend_from_slice(data);
             return Ok(data.len());

@@ -15,7 +15,7 @@ use crate::{key, token};
 /// The environment variable that names the file with the keys or the token.
 pub const KEY_FILE_VARIABLE: &str = "CONCOORD_KEY_FILE";
 
-/// Where the keys or the token of a process are. The file may not exist.
+/// Where the keys or the token of a process are. The file need not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
     /// In a file that the user has named.

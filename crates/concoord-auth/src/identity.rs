@@ -177,13 +177,14 @@ impl FromStr for Identity {
     }
 }
 
-/// Names are part of commands that people copy into a shell.
+/// Returns whether this is a valid name of a client or operator. Few characters are allowed, since
+/// names are part of commands that people copy into a shell.
 pub(crate) fn is_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_alphanumeric() || "._-+@\\".contains(c);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed)
 }
 
-/// The text is not the one of any identity.
+/// The text is not a valid identity.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("not the text of a token, or of a newer version: {0:?}")]
 pub struct IdentityError(String);

@@ -4,8 +4,9 @@
 //!
 //! Replicas must recognize each other, clients must recognize replicas, and replicas must recognize
 //! clients. With certificates, each of them needs files that somebody creates, copies and renews. A
-//! ConCoord cluster has 32 random bytes instead, and HKDF (RFC 5869) derives all other secrets from
-//! them. A derived secret reveals neither the cluster key nor another derived secret.
+//! ConCoord cluster has 32 random bytes instead, and HKDF (RFC 5869) derives the secrets for TLS,
+//! tokens and backups from them. A derived secret reveals neither the cluster key nor another
+//! derived secret.
 //!
 //! # The id
 //!
@@ -62,7 +63,7 @@ impl ClusterKey {
         self.public
     }
 
-    /// Derives the secret for a purpose, such as the MACs of backups. Each purpose has another one.
+    /// Derives the secret for a purpose, such as the MACs of backups. Each purpose has its own.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Zeroizing<[u8; 32]> {
         let mut derived = Zeroizing::new([0; 32]);
@@ -74,8 +75,8 @@ impl ClusterKey {
         derived
     }
 
-    /// Returns the line that people copy to other hosts. It is no `Display`, so that no log contains
-    /// it by mistake.
+    /// Returns the line that people copy to other hosts. `ClusterKey` does not implement `Display`,
+    /// so that no log contains the line by mistake.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let secret = Zeroizing::new(BASE64.encode(*self.secret));
@@ -109,7 +110,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Why a text is no key. The errors never contain the text, since it may be a secret.
+/// Why a text is not a key. The errors never contain the text, since it may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// The text is something else.
@@ -144,7 +145,7 @@ impl fmt::Debug for PublicKey {
 /// The keys that a replica accepts.
 ///
 /// There are several while a key is replaced: first all replicas accept the new one, then they sign
-/// with it, and at last they remove the old one. So no connection fails in between.
+/// with it, and finally they remove the old one. So no connection fails in between.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyRing {
     primary: ClusterKey,

@@ -39,7 +39,7 @@ use crate::key::{ClusterKey, KeyError, KeyRing};
 use crate::token::{self, Token, TokenError};
 use crate::user::User;
 
-/// Maximum bytes of a file. It has room for hundreds of keys, and `--key /dev/zero` ends.
+/// Maximum bytes of a file. It has room for hundreds of keys, and prevents an endless read.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 const HEADER: &str = "\
@@ -105,7 +105,7 @@ impl KeyStore {
         &self.ring
     }
 
-    /// Reads the file again if it has changed. Returns whether it did.
+    /// Reads the file again if it has changed. Returns whether it had changed.
     ///
     /// # Errors
     /// As [`KeyStore::load`], once for each change. The previous keys remain.
@@ -238,8 +238,8 @@ fn parse(text: &str) -> Result<KeyRing, Problem> {
     let entries = text.lines().zip(1..).filter(|(line, _)| is_entry(line));
     let mut keys =
         entries.map(|(line, number)| line.parse().map_err(|it| Problem::Line(number, it)));
-    let signing = keys.next().ok_or(Problem::Empty)??;
-    Ok(KeyRing::new(signing, keys.collect::<Result<_, _>>()?))
+    let primary = keys.next().ok_or(Problem::Empty)??;
+    Ok(KeyRing::new(primary, keys.collect::<Result<_, _>>()?))
 }
 
 /// Changes the lines of a file.
@@ -314,8 +314,8 @@ fn create_folder(path: &Path, user: &User) -> io::Result<()> {
 }
 
 /// Returns the owner that a new file in this folder needs, if it is not the user of this process.
-/// What root creates in another user's folder belongs to that user. What it creates in a folder such
-/// as /var/tmp belongs to the user who called sudo.
+/// If root creates the file, it belongs to the owner of the folder. In a world-writable folder such
+/// as /var/tmp, it belongs to the user who called sudo.
 fn owner_in(folder: &Path, user: &User) -> io::Result<(Option<u32>, Option<u32>)> {
     let folder = fs::metadata(folder)?;
     Ok(if !geteuid().is_root() {

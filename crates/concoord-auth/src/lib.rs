@@ -1,6 +1,7 @@
 //! Who may do what in a cluster: keys, tokens, rights, and the TLS configurations of connections.
 //!
-//! A cluster has one secret, its [`ClusterKey`]. All else is derived from it:
+//! A cluster has one secret, its [`ClusterKey`]. The secrets for TLS, tokens and backups are
+//! derived from it:
 //!
 //! ```text
 //!  key file ─▶ cluster key ─┬─▶ key pair of the replicas ─▶ TLS: a client pins the public key
@@ -18,8 +19,8 @@
 //! cluster key can create any token. So a program gets a token, and only replicas and operators get
 //! the key.
 //!
-//! This crate has no sockets, and knows no messages of ConCoord. It reads and writes the key file,
-//! and does no other I/O.
+//! This crate has no sockets, and knows no messages of ConCoord. It reads and writes key files and
+//! token files, and looks up the current user.
 
 mod channel;
 mod credentials;

@@ -20,8 +20,8 @@
 //! | `.increment` | this method of the default object, whose name is empty |
 //! | `user%2E42` | the object `user.42` |
 //!
-//! All other characters of a name are written as in URLs: `%` and two hexadecimal digits for each
-//! byte. So `/`, `.` and `*` in a pattern always have the meaning above.
+//! In a name, write whitespace and the characters `/.*%;'` as in URLs: `%` and two hexadecimal
+//! digits for each byte. So `/`, `.` and `*` in a pattern always have the meaning above.
 
 use std::fmt;
 use std::str::FromStr;
@@ -154,7 +154,7 @@ impl fmt::Display for Pattern {
     }
 }
 
-/// The text is no pattern.
+/// The text is not a valid pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{text:?} is not a pattern such as [CLASS/]NAME[.METHOD]: {reason}")]
 pub struct PatternError {

@@ -34,8 +34,8 @@ impl Signature {
     /// Bytes of a signature in the file.
     pub const BYTES: u64 = BYTES as u64;
 
-    /// Reads the signature at the end of a file; `None` if the file is not signed. Then the file is
-    /// at its beginning again.
+    /// Reads the signature at the end of a file; `None` if the file is not signed. Rewinds the file
+    /// in both cases.
     ///
     /// # Errors
     /// If the file can't be read.
@@ -57,7 +57,7 @@ impl Signature {
     }
 }
 
-/// Passes on what is read or written, and computes its MAC. Without a key it does nothing else.
+/// Wraps a reader or writer, and computes the MAC of its bytes. Without a key it computes none.
 pub struct Signed<T> {
     inner: T,
     signer: Option<Signer>,

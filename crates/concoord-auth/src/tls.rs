@@ -13,7 +13,7 @@
 //!    │ ClientHello, server name "7f3a91c0.concoord" ──▶ │ selects the key with this id
 //!    │ ◀── its public key (RFC 7250) and a signature    │
 //!    │ compares the key with the one in its token       │
-//!    │ token, first request ──────────────────────────▶ │ verifies the token
+//!    │ token, hello ──────────────────────────────────▶ │ verifies the token
 //! ```
 //!
 //! While a key is replaced, replicas have both, and serve clients with either.
@@ -27,7 +27,8 @@
 //! - **Early data.** An attacker can send it again, and it needs resumption.
 //!
 //! The key exchange adds ML-KEM to X25519. So recorded traffic stays secret even if quantum computers
-//! break X25519 one day. Signatures need no such protection, since they can't be forged later.
+//! break X25519 one day. Signatures need no such protection, since a later forgery can't affect a
+//! past handshake.
 
 #[cfg(test)]
 mod tests;

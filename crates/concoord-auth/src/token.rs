@@ -8,7 +8,7 @@
 //!
 //! # What a client gets
 //!
-//! The text form of a token is one line, for a file or an environment variable:
+//! The text form of a token is one line, which the client reads from a file:
 //!
 //! ```text
 //! concoord-token-7f3a91c0-BASE64
@@ -17,17 +17,18 @@
 //! ```
 //!
 //! The wire form is what the client sends first on each connection: the length of the rest in two
-//! bytes, little-endian, then 32 bytes of MAC, then the text.
+//! bytes, little-endian, then 32 bytes of MAC, then the text of the identity.
 //!
 //! # What its holder can't do
 //!
-//! - It can't change the text, since it can't compute another MAC. So a client can't become a
-//!   replica or an operator for others.
+//! - It can't change the text, since it can't compute another MAC. So a client can't extend its
+//!   rights, or claim to be a replica or an operator.
 //! - It can't pose as a replica, even though it can recognize one: it has only the public key. If
 //!   clients had the cluster key, or recognized replicas by a shared secret, each could deceive all
 //!   others.
-//! - A token can be stolen, like a password. So the client sends it only through a TLS connection
-//!   to a replica that has proven its key.
+//! - It can't read the tokens of other clients on the network. A token is a secret, like a
+//!   password. So a client sends it only by TLS to a replica that has proven its key, or through
+//!   the Unix socket of a trusted user.
 //!
 //! Nothing binds a token to one connection. That would help only against a replica that steals
 //! tokens; but each replica has the cluster key and needs none.
@@ -49,8 +50,8 @@ use crate::key::{ClusterKey, KeyRing, PublicKey};
 /// about forty rights.
 pub const TOKEN_BYTES_MAX: usize = 1024;
 
-/// The wire form of no token. On a Unix socket, it asks the replica to identify the client by its
-/// user.
+/// The bytes that a client sends instead of a token. On a Unix socket, it asks the replica to
+/// identify the client by its user.
 pub const NO_TOKEN: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
 
 /// The beginning of the text form.
@@ -106,8 +107,8 @@ impl Token {
         String::from_utf8_lossy(text).into_owned()
     }
 
-    /// Returns the line for files and environment variables. It is no `Display`, so that no log
-    /// contains it by mistake.
+    /// Returns the line for a token file. `Token` does not implement `Display`, so that no log
+    /// contains the line by mistake.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let bytes = Zeroizing::new([&self.replicas.0, self.wire()].concat());
@@ -211,7 +212,7 @@ pub enum TokenError {
     /// The token is genuine, but too old.
     #[error("the token has expired ({0}): create a new one with `concoord key client`")]
     Expired(Identity),
-    /// The token is genuine, but its text is not known.
+    /// The token is genuine, but this version can't parse its identity.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }

@@ -34,7 +34,7 @@ impl User {
         Self::of_process(geteuid().as_raw(), sudo_uid)
     }
 
-    /// Returns whether this is root, this user, or the user of this process.
+    /// Returns whether `uid` is root, this user, or the effective user of this process.
     #[must_use]
     pub fn trusts(&self, uid: u32) -> bool {
         [0, self.uid, geteuid().as_raw()].contains(&uid)

@@ -45,7 +45,7 @@ pub struct Origin {
     /// The address from which the client has connected, as its replica sees it.
     pub address: Option<IpAddr>,
     /// The name in the client's token. Clients with the same name share their quotas. `None` for an
-    /// operator, who has no quotas.
+    /// operator, to whom the core applies no quotas.
     pub client_name: Option<String>,
 }
 

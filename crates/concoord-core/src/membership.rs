@@ -26,16 +26,17 @@
 //!
 //! The leader removes a member
 //!
-//! - that stops or has diverged, once most of the other voters are responsive;
+//! - that asks to leave or has diverged, once a majority of the other voters is responsive;
 //! - that an operator wants to remove, if the others have a quorum;
 //! - whose process is proven dead, unless it is durable;
 //! - if a new replica asks to join and answers at its address;
-//! - that was silent for the dead timeout. A voter is removed only if there are at least three
-//!   voters, and a majority of them is responsive.
+//! - that was silent for the dead timeout, even if it is durable. A silent voter is removed only if
+//!   there are at least three voters, and a majority of them is responsive.
 //!
-//! A removal can't be withdrawn. If a silent member returns, its own vote may commit its removal.
-//! Should another voter have died meanwhile, the rest may have no quorum for ever. So *responsive*
-//! is strict: the leader has received a message within two heartbeats.
+//! A leader never proposes its own removal: it transfers leadership first. A proposed removal can't
+//! be withdrawn. If a silent member returns, its own vote may commit its removal. If another voter
+//! has died meanwhile, the remaining voters may never have a quorum again. So *responsive* is
+//! strict: the leader has received a message within two heartbeats.
 //!
 //! A removed replica learns of its removal from [`PeerMessage::Removed`], or when it connects. If
 //! it was asked to stop, or an operator removed it, it stops. Otherwise it discards its state and
@@ -390,8 +391,8 @@ impl Membership {
     }
 
     /// Transfers leadership to the best other voter with objects, if there is one: a healthy one
-    /// that has most of the log. A voter that leaves is none: two leaving replicas would transfer
-    /// leadership to each other for ever.
+    /// that has most of the log. A leaving voter is not eligible: two leaving replicas would
+    /// transfer leadership to each other for ever.
     pub(crate) fn transfer_leadership(&self, reason: &str, base: &mut Base) {
         let others = base.view().voters_with_objects().filter(|other| other.id != base.id());
         let candidates = others.filter(|other| !self.changes.is_leaving(other.id));

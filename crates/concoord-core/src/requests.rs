@@ -3,13 +3,14 @@
 //! # The path of a call
 //!
 //! 1. A client sends the call to any replica with objects. The replica records which connection
-//!    waits for the reply (`pending`), and queues the call (`queue`).
-//! 2. At the end of the turn, a leader proposes its whole queue as one log entry. Any other replica
-//!    forwards its queue to the leader, which queues these commands as its own
+//!    waits for the reply (`pending`), and queues the call (`proposal_queue`).
+//! 2. At the end of the turn, a leader proposes its queue in as few log entries as possible. Any
+//!    other replica forwards its queue to the leader, which queues these commands as its own
 //!    ([`PeerMessage::Forward`]).
 //! 3. When the entry is committed, every replica applies it. The session table decides whether the
 //!    call runs ([`crate::session`]).
-//! 4. So every replica gets the reply. The one that the client is connected to sends it.
+//! 4. So every replica with objects computes the reply. The one that the client is connected to
+//!    sends it.
 //!
 //! Calls that only read do not use the log, see `reads`. The leader expires the sessions of silent
 //! clients, see `session_activity`.

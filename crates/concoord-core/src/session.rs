@@ -17,9 +17,11 @@
 //! 3. When an entry with the call is applied, [`Sessions::admit`] looks the number up. An unknown
 //!    number runs. For a known number the client gets the recorded outcome, now or as soon as there
 //!    is one.
-//! 4. The outcome is stored until the client has acknowledged it. Each call of the client, and its
-//!    keep-alives, acknowledge earlier replies: all below `acked`, and the replies in `received`.
-//!    The second list is for calls that were parked, which may take much longer than later calls.
+//! 4. The outcome is stored until the client has acknowledged it. Each call acknowledges earlier
+//!    replies: all below `acked`, except those of *parked* calls. A parked call waits in its
+//!    object, for example for a lock, and may end long after later calls. The list `received`
+//!    acknowledges its reply. An idle client sends `Request::Acknowledge` if it has received large
+//!    replies.
 //! 5. The session ends when its client closes it, or when the client has been silent for the
 //!    session timeout. This is an entry as well ([`Sessions::close`]). Calls of an ended session
 //!    never run.

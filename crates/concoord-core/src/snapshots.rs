@@ -11,6 +11,7 @@
 //! 2. A worker writes the hosted objects from a forked process, so that calls continue. Results of
 //!    calls that it ran before the fork arrive later; they are recorded in the copy as well.
 //! 3. The finished snapshot goes to the disk, to the clients, and to peers that lag.
+//!    `raft::snapshot_offers` describes the transfer to a peer.
 //!
 //! # States that contain sets
 //!
@@ -21,7 +22,8 @@
 //!
 //! A checkpoint needs a quorum, and the quorum may need the very replica that waits for a snapshot.
 //! So each replica with a worker keeps its last snapshot and, if its state contains sets, the log
-//! after it. If no new checkpoint comes within [`FALLBACK_AFTER`], the leader sends that one.
+//! after it. If no new snapshot is ready within [`FALLBACK_AFTER`], the leader sends this *fallback
+//! snapshot*. It also does so for a state without sets, if it still has the log after the fallback.
 //!
 //! # Examples
 //!
@@ -58,7 +60,7 @@ use crate::wal::BLOCK;
 /// Maximum concurrent backups. Further clients must try again.
 const BACKUPS_MAX: usize = 8;
 
-/// A checkpoint that the log does not bring within this time is proposed again.
+/// A checkpoint that is not applied within this time is proposed again.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a peer waits for a new snapshot before it gets the last one and a longer log.
@@ -380,14 +382,14 @@ impl Snapshots {
         self.checkpoints.has_sets || base.machine.state.last_checkpoint > 0
     }
 
-    /// Returns a checkpoint to propose if one is needed, again and again until the log brings it.
+    /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
     pub(crate) fn propose_checkpoint(&mut self, base: &Base) -> Option<Command> {
         let now = base.now();
         let checkpoints = &mut self.checkpoints;
         if !checkpoints.is_wanted {
             return None;
         }
-        // The log may still bring the last one.
+        // The last proposal may still be committed.
         if checkpoints.proposed.is_some_and(|at| now < at + CHECKPOINT_TIMEOUT) {
             return None;
         }
@@ -395,7 +397,7 @@ impl Snapshots {
         Some(Command::Checkpoint(base.machine.state.last_checkpoint))
     }
 
-    /// The log brings a checkpoint with the entry of that index and term: the worker writes its
+    /// Applies the checkpoint in the entry of that index and term: the worker writes its
     /// state and reloads it.
     pub(crate) fn apply_checkpoint(&mut self, at: (u64, u64), base: &mut Base) {
         self.checkpoints.is_wanted = false;

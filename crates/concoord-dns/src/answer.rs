@@ -14,8 +14,8 @@ const PLAIN_BYTES_MAX: usize = 512;
 /// Size of the OPT record in an answer, which has no options.
 const OPT_BYTES: usize = 11;
 
-/// The size of an answer by UDP without EDNS, in multiples of its query. The sender's address may
-/// be forged, and larger answers would help to flood its owner.
+/// The maximum size of an answer by UDP without EDNS, in multiples of its query. The sender's
+/// address may be forged, and larger answers would help to flood its owner.
 const AMPLIFICATION_MAX: usize = 6;
 
 /// How a query arrived.

@@ -31,8 +31,8 @@ pub const PORT: u16 = 53;
 /// The largest datagram that no network fragments, in bytes (DNS flag day 2020).
 const DATAGRAM_BYTES_MAX: u16 = 1232;
 
-/// The state of a cluster as one of its replicas sees it, as far as DNS records depend on it. By
-/// default, that before the replica has reported any.
+/// The state of a cluster as one of its replicas sees it, as far as DNS records depend on it. The
+/// default value is the state before the replica's first report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
     /// The members; `None` until the replica has joined.
@@ -45,7 +45,7 @@ pub struct ClusterState {
     pub replica: Option<ReplicaId>,
     /// Whether that replica serves calls.
     pub ready: bool,
-    /// Why it does not, and the view may be out of date; empty if it is ready.
+    /// Why the replica is not ready; empty if it is ready. If it is not, `view` may be out of date.
     pub reason: String,
     /// The class of the cluster's object.
     pub class: String,

@@ -48,7 +48,7 @@ impl RateLimiter {
     /// Takes a token from the bucket of that address, `now_ms` after the server started.
     pub(super) fn check(&mut self, ip: IpAddr, now_ms: u64) -> Action {
         let ip = ip.to_canonical();
-        // The kernel drops packets from outside with this address.
+        // Other hosts can't forge a loopback address: the kernel drops such packets.
         if ip.is_loopback() {
             return Action::Answer;
         }
@@ -77,7 +77,7 @@ impl RateLimiter {
 pub(super) fn network(ip: IpAddr) -> u64 {
     match ip.to_canonical() {
         IpAddr::V4(ip) => u64::from(u32::from(ip) >> 8),
-        // A /56, with a bit that tells it from the above.
+        // A /56. The top bit distinguishes it from IPv4 networks.
         IpAddr::V6(ip) => (1 << 63) | u64::try_from(u128::from(ip) >> 72).unwrap_or_default(),
     }
 }

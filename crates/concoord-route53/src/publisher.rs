@@ -2,8 +2,8 @@
 //! waits for AWS.
 //!
 //! The leader writes. A follower with `-r` waits, then writes if the records are still out of date:
-//! the leader may run without `-r` or have no access to AWS. The [`RecordsVersion`] prevents that
-//! replicas overwrite newer records.
+//! the leader may run without `-r` or have no access to AWS. The [`RecordsVersion`] prevents
+//! replicas from overwriting newer records.
 
 use std::io;
 use std::thread;
@@ -19,7 +19,7 @@ use crate::api;
 use crate::aws::Aws;
 use crate::records::{DesiredRecords, Plan, RecordsVersion};
 
-/// Changes of the view with shorter intervals are published together.
+/// Changes of the view that follow each other within this time are published together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
 
 /// How long a follower leaves the records to the leader.

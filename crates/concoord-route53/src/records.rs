@@ -305,8 +305,8 @@ impl DesiredRecords {
         Plan { changes, conflicts }
     }
 
-    /// Returns the desired records, with the texts of others at the domain. These may prove its
-    /// ownership, or contain the rules for mail.
+    /// Returns the desired records, including the TXT values that others have added to the domain.
+    /// These may prove its ownership, or contain the rules for mail.
     fn with_foreign_texts(&self, domain: &str, existing: &[RecordSet]) -> Vec<RecordSet> {
         let mut desired = self.sets.clone();
         for old in existing.iter().filter(|old| old.name == domain && old.kind == "TXT") {

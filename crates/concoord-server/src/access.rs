@@ -2,9 +2,9 @@
 //!
 //! # The problem
 //!
-//! Replicas exchange pickled objects, so a false peer could run code on them. A false client could
-//! take locks, and a false operator could remove members. The core believes every event. So the
-//! server must check each one before it enters the inbox.
+//! Replicas exchange pickled objects, so an attacker who poses as a peer could run code on them. As
+//! a client, the attacker could take locks, and as an operator remove members. The core trusts
+//! every event. So the server must check each one before it enters the inbox.
 //!
 //! # The steps
 //!
@@ -15,14 +15,15 @@
 //! 3. Only then does the listener decode the hello. The hello of a peer needs a replica's token.
 //! 4. The [`Authorizer`] of a client's connection checks each request: the session must be the
 //!    client's own, and the token must grant the right.
-//! 5. The authenticator checks all open connections five times a second. It closes a connection if
-//!    its token has expired or was revoked, or if its key was removed.
+//! 5. The authenticator checks the tokens of open connections five times a second. It closes a
+//!    connection if its token has expired or was revoked, or if its key was removed.
 //!
 //! The [`AuditLog`] records refusals, and the requests of operators.
 //!
 //! # Invariants
 //!
-//! - Before step 3, the server parses only TLS records and the length of the token.
+//! - Until it has verified a token's MAC or a local user, the server parses only TLS records and
+//!   the length of the token. The exception is HTTP (`http_endpoints`), which needs no token.
 //! - A refused request never enters the log. So replicas can't diverge because their keys or clocks
 //!   differ.
 //! - A revocation ends no session. The session expires like that of any disconnected client, so the

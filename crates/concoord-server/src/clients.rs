@@ -169,7 +169,8 @@ impl Clients {
         // The replica may not be ready, or may not host the class.
         let welcome = self.replica.answer_client_hello(hello);
         let Welcome::Client { cluster, class, .. } = &welcome else { return (welcome, None) };
-        // Check the password. If the session belongs to another cluster, the client leaves by itself.
+        // Check the password. Skip a session of another cluster: the client sees the cluster id in
+        // the welcome, and disconnects.
         let authorizer = Authorizer::new(identity.clone(), class.clone(), self.replica.clone());
         if let Some((_, session)) = hello.session.filter(|(theirs, _)| theirs == cluster)
             && let Err(denial) = authorizer.resume_session(session, hello.password)
@@ -312,7 +313,7 @@ impl Clients {
         }
     }
 
-    /// Requests [`Event::Drained`] for when everything was sent to the client.
+    /// Makes the connection post [`Event::Drained`] once it has sent all queued answers.
     pub(crate) fn drain(&self, id: ConnectionId) {
         if let Some(connection) = self.connection(id) {
             connection.request_report();
@@ -334,7 +335,7 @@ impl Clients {
         status
     }
 
-    /// Adds to the status what the replica does not know.
+    /// Adds the number of connections and the DNS status, which the core does not know.
     fn complete(&self, status: &mut Status) {
         status.connections = self.connections.borrow().len() as u64;
         status.dns_status = self.dns.status();

@@ -95,7 +95,8 @@ impl Listener {
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
                 let (stream, _) = accepted?;
                 let source = Source::User(stream.peer_cred()?.uid());
-                // All streams are read and written alike, so the rest needs only one type.
+                // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the
+                // rest of the server needs only one type.
                 let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
                 return Ok(Accepted { stream, source, is_for_metrics: false });
             }
@@ -108,7 +109,7 @@ impl Listener {
     }
 }
 
-/// A connection that has sent nothing yet.
+/// A connection from which nothing was read yet.
 struct Accepted {
     stream: TcpStream,
     source: Source,
@@ -157,11 +158,11 @@ impl Acceptor {
                     self.audit.tick();
                     strangers.forget_finished();
                 }
-                Some(ended) = served.join_next() => ended.unwrap_or_else(|error| report(&error)),
+                Some(ended) = served.join_next() => ended.unwrap_or_else(|error| log_panic(&error)),
                 Some(ended) = strangers.tasks.join_next() => match ended {
                     Ok(Some(known)) => drop(served.spawn_local(Rc::clone(&self).serve(known, max))),
                     Ok(None) => {}
-                    Err(error) => report(&error),
+                    Err(error) => log_panic(&error),
                 },
                 accepted = self.listener.accept() => match accepted {
                     Ok(accepted) => {
@@ -253,7 +254,7 @@ impl Acceptor {
 }
 
 /// Logs the panic of a connection's task. It must not end the other connections.
-fn report(error: &JoinError) {
+fn log_panic(error: &JoinError) {
     if error.is_panic() {
         tracing::error!("a connection's task failed, please report this: {error}");
     }

@@ -5,8 +5,10 @@
 //! belongs to the network namespace, as the address does, and disappears with the process.
 //!
 //! Any user may take that name before the replica does, to steal tokens or to grant false locks. So
-//! a client uses the socket only if it trusts the user at the other end. Otherwise it uses TLS,
-//! where the replica must prove that it has the cluster key.
+//! a client uses the socket only if the other end runs as root, as the client's user, or as the
+//! user who called sudo. Otherwise it uses TLS, where the replica must prove that it has the
+//! cluster key. There is one exception: root without a key file uses the socket of any user, and
+//! sends no token.
 //!
 //! The client reads its key file for each connection. So it follows a key rotation without a
 //! restart.
@@ -47,16 +49,17 @@ pub(crate) fn connect_on_same_host(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> io::Result<(TcpStream, Channel)> {
-    // The address may have moved to another host since the replica started here.
+    // This bind fails unless the address belongs to this host. The address may have moved to
+    // another host since the replica started here.
     UdpSocket::bind((address.ip(), 0))?;
     let socket = socket()?;
     connect(&socket, &name(address)?)?;
-    let replica = socket_peercred(&socket)?.uid;
+    let replica_uid = socket_peercred(&socket)?.uid;
     let is_default = *credentials == Credentials::Default;
-    let token = if is_default && replica == geteuid() {
+    let token = if is_default && replica_uid == geteuid() {
         None
     } else {
-        let is_trusted = User::current().trusts(replica.as_raw());
+        let is_trusted = User::current().trusts(replica_uid.as_raw());
         match credentials.token() {
             Ok(token) if is_trusted => Some(token),
             // Root without a key of its own may connect to the replicas of all users.
@@ -68,7 +71,8 @@ pub(crate) fn connect_on_same_host(
             Ok(_) | Err(_) => return Err(io::ErrorKind::PermissionDenied.into()),
         }
     };
-    // All streams are read and written alike, so the rest of the client needs only one type.
+    // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the rest of the
+    // client needs only one type.
     Ok((socket.into(), Channel::unix_client(token.as_ref())))
 }
 

@@ -15,8 +15,8 @@
 //! continues with the digest in it.
 //!
 //! Workers finish at different times. So replicas compare their digests at an index that the leader
-//! names, never "now". The digest at an earlier index is the present one less the answers since
-//! then, which are kept here (`AnswerHistory`).
+//! names, never "now". The digest at an earlier index is the present one minus the hashes of the
+//! later answers, which are kept here (`AnswerHistory`).
 //!
 //! # The protocol
 //!
@@ -55,7 +55,7 @@
 //!
 //! # What is not compared
 //!
-//! - Objects that live in the replica: `concoord status` compares digests of their whole state.
+//! - Built-in objects: `concoord status` compares digests of their whole state.
 //! - Answers of read-only calls, which may run on any replica.
 //! - The state of hosted objects: a difference shows only in an answer.
 //!
@@ -278,7 +278,7 @@ impl DivergenceCheck {
         }
     }
 
-    /// The answer to the leader's question, once the worker has come so far.
+    /// Returns the digest that the leader has asked for, once the worker has reached its index.
     pub(crate) fn answer(
         &mut self,
         progress: WorkerProgress,
@@ -326,7 +326,8 @@ impl DivergenceCheck {
         }
     }
 
-    /// The first difference and the reference replica, once, when the search has ended.
+    /// Returns the reference replica and the first difference when the search has ended. Later
+    /// calls return `None`.
     pub(crate) fn report(&mut self, now: Duration) -> Option<(ReplicaId, FirstDifference)> {
         let report = match self.difference {
             Some(Difference::Found(reference, first)) => (reference, first),

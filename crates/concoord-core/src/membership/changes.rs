@@ -86,7 +86,7 @@ impl Changes {
         self.joining.values().map(|request| &request.member)
     }
 
-    /// Returns the addresses of those that this leader has not reached.
+    /// Returns the addresses of the joining replicas that this leader has not reached.
     pub(super) fn unreached(&self) -> impl Iterator<Item = SocketAddr> {
         let requests = self.joining.values().filter(|request| !request.is_reached);
         requests.map(|request| request.member.address)
@@ -134,7 +134,7 @@ impl Changes {
         self.joining.retain(|id, _| last.member(*id).is_none());
     }
 
-    /// An operator requests a change of this leader.
+    /// Records an operator's request that this leader must carry out.
     pub(super) fn request(&mut self, request: AdminRequest, now: Duration) {
         if self.requested.len() < ADMIN_REQUESTS_MAX || self.requested.contains_key(&request) {
             self.requested.insert(request, now);
@@ -342,7 +342,7 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
     Some(Objection::NoQuorum { others, needed, silent })
 }
 
-/// Whether that member is this replica, or has sent a message recently.
+/// Whether that member is this replica, or has sent a message within two election timeouts.
 fn heard_recently(id: ReplicaId, base: &Base) -> bool {
     id == base.id() || base.heard_within(id, 2 * base.config().election_timeout)
 }

@@ -90,7 +90,7 @@ impl Connections {
         connection.bytes += bytes;
         if let Some(total) = connection.total_in(&mut self.client_bytes) {
             *total += bytes;
-            // Keep-alives and releases have no arguments, and must always get through.
+            // Requests without arguments, such as keep-alives and most releases, are exempt.
             if *total > CLIENT_CALL_BYTES_MAX && bytes > 0 {
                 return Err(OverLimit);
             }

@@ -19,7 +19,7 @@ use serde_json::{Value as Json, json};
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Maximum different refusals that are recorded in a window, for each client name and for all
-/// strangers together. Further ones are only counted.
+/// connections without a client name together. Further ones are only counted.
 const REFUSALS_MAX: usize = 100;
 
 /// Where a connection comes from.

@@ -17,7 +17,7 @@ use crate::replica_handle::ReplicaHandle;
 pub(crate) struct Authenticator {
     keys: Rc<ReplicaKeys>,
     audit: Rc<AuditLog>,
-    /// Knows the revocations.
+    /// Provides the revocations, which are part of the replicated state.
     replica: ReplicaHandle,
     /// The user who has started this replica.
     user: User,
@@ -98,7 +98,7 @@ impl Authenticator {
                 _ => Err(AuthenticationError::OtherUser { owner, uid }),
             };
         }
-        // The client may have read a newer version of the same file.
+        // A client that shares this key file may already use a key that was just added.
         self.keys.reload();
         let key = self.keys.ring().signer(&token).ok_or(TokenError::UnknownKey)?;
         let identity = self.keys.ring().verify(&token, Timestamp::now())?;

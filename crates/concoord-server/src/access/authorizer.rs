@@ -12,7 +12,7 @@ use crate::replica_handle::ReplicaHandle;
 /// The identity of one client connection, and the sessions that it may use.
 pub(crate) struct Authorizer {
     identity: Identity,
-    /// The class that calls mean if they name none.
+    /// The class for calls that name no class.
     default_class: String,
     replica: ReplicaHandle,
     /// The sessions that were opened on this connection, or resumed with their password.
@@ -103,7 +103,7 @@ impl Authorizer {
         if self.identity.client_name().is_none() {
             return Ok(());
         }
-        // A denial quotes the names, also in the audit log.
+        // Limit the length of the names first: a denial copies them into the audit log.
         let Call { object, method, .. } = call;
         if object.name.len() > NAME_BYTES_MAX || method.len() > METHOD_BYTES_MAX {
             return Err(Denial::LongName);

@@ -1,4 +1,4 @@
-//! The keys of a running replica. They follow its key file.
+//! The keys of a running replica. The replica reloads them when its key file changes.
 
 use std::cell::{Ref, RefCell};
 use std::path::Path;
@@ -43,7 +43,7 @@ impl ReplicaKeys {
 
     /// Returns the channel for an accepted TCP connection.
     pub(crate) fn channel(&self) -> Channel {
-        // The client may have read a newer version of the same file.
+        // A client that shares this key file may already use a key that was just added.
         self.reload();
         Channel::tls_server(Arc::clone(&self.tls.borrow()))
     }

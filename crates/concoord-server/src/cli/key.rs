@@ -216,7 +216,8 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
             "the id of a key has 8 hexadecimal digits: see `concoord key list`",
         ));
     }
-    // Each member has just answered with the primary key, so none depends on the old one.
+    // `members` connects to each member with the primary key. If it succeeds, all of them accept
+    // that key, and the old one can be removed.
     let members = members(cluster)?;
     send_to_all(&members, KeyChange::Remove(id.into()))?;
     KeyStore::remove(&path, id)?;
@@ -226,7 +227,8 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
 
 /// Returns the address and the bootstrap of each member. Fails unless all of them answer.
 fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failure> {
-    // Name the key file, so that replicas of this host check it, too.
+    // Name the key file explicitly. Otherwise the client sends no token on a Unix socket, and a
+    // local replica would answer even if it lacked the key.
     let boot = with_key(&cluster.bootstrap(), &cluster.key_file()?);
     // A replica without contact to a leader may not know all members. Wait for an election to end.
     let deadline = Instant::now() + TIMEOUT;

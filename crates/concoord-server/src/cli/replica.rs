@@ -195,7 +195,8 @@ pub(super) fn run(
     })
 }
 
-/// Returns the key file, and creates it if necessary. It must exist before clients can connect.
+/// Returns the path of the key file, and creates the file if necessary. It must exist before
+/// clients can connect.
 fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Failure> {
     let credentials = match boot {
         Some(boot) if !options.key.is_given() => boot.credentials().clone(),

@@ -1,4 +1,5 @@
-//! The ledger: locks, permits and leaderships that the callers of a session hold.
+//! The ledger: locks, permits and leaderships that the callers of a session hold. In this module,
+//! an *entry* records one acquisition, and a *token* is a fencing token.
 //!
 //! # The problem
 //!
@@ -37,7 +38,8 @@
 //!
 //! # Forks
 //!
-//! A forked child does not share its parent's session. It finds the entries of its parent as lost.
+//! A forked child does not share its parent's session. Its ledger marks the parent's entries as
+//! lost.
 
 mod operation;
 mod record;
@@ -138,7 +140,8 @@ impl Ledger {
         if matches!(operation, LockOperation::Acquire { once: true, .. })
             && self.token(&object, caller) != KnownToken::NotHeld
         {
-            // A leader campaigns again. If it abandons that call, it must not resign.
+            // The leader of an `Election` campaigns again. If it abandons that call, it must not
+            // resign.
             new_call.release_on_cancel = None;
         }
         if operation == LockOperation::Downgrade {
@@ -319,7 +322,7 @@ impl Ledger {
         self.objects.get(object).is_some_and(|record| record.is_lost(now >= self.expires_at))
     }
 
-    /// Reports each loss to the caller once.
+    /// Checks whether the caller has lost an entry. Reports each loss only once.
     ///
     /// # Errors
     /// [`Error::Lost`] if the caller has lost an entry and doesn't know it yet.
