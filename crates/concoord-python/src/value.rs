@@ -7,6 +7,7 @@
 
 mod exception;
 mod instance;
+mod keys;
 
 use concoord_core::limits::VALUE_DEPTH_MAX;
 use concoord_core::value::{Arguments, Value};
@@ -369,13 +370,16 @@ pub(crate) fn to_python<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'
         Value::Tuple(items) => tuple(py, items)?.into_any(),
         Value::Map(pairs) => {
             let dict = PyDict::new(py);
-            for (key, value) in pairs {
-                dict.set_item(to_python(py, key)?, to_python(py, value)?)?;
+            let keys = keys::to_python(py, pairs.iter().map(|(key, _)| key))?;
+            for (key, (_, value)) in keys.into_iter().zip(pairs) {
+                dict.set_item(key, to_python(py, value)?)?;
             }
             dict.into_any()
         }
-        Value::Set(items) => PySet::new(py, objects(py, items)?)?.into_any(),
-        Value::FrozenSet(items) => PyFrozenSet::new(py, objects(py, items)?)?.into_any(),
+        Value::Set(items) => PySet::new(py, keys::to_python(py, items.iter())?)?.into_any(),
+        Value::FrozenSet(items) => {
+            PyFrozenSet::new(py, keys::to_python(py, items.iter())?)?.into_any()
+        }
         Value::DateTime(text) => from_iso(py, &Library::of(py)?.datetime, &utc(text))?,
         Value::Date(text) => from_iso(py, &Library::of(py)?.date, text)?,
         Value::Time(text) => from_iso(py, &Library::of(py)?.time, &utc(text))?,
