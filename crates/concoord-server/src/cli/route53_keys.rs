@@ -1,11 +1,12 @@
 //! `concoord route53id` and `concoord route53key`: store the AWS keys for Route 53.
 
+use std::fmt;
 use std::io::{self, BufRead, Read};
 
 use concoord_route53::{KEY_ID, KeyFile, SECRET_KEY};
 
 use super::exit::Failure;
-use super::output::say;
+use super::output::{note, say};
 
 /// Maximum length of an id or a key. Those of AWS have at most 128 bytes.
 const BYTES_MAX: usize = 256;
@@ -17,12 +18,18 @@ pub(super) struct Id {
     id: String,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Key {
     /// The secret access key, or - to read it from standard input, so that other users can't see it
     /// in the list of processes
     #[arg(value_name = "AWS_SECRET_ACCESS_KEY", allow_hyphen_values = true)]
     key: String,
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Key").finish_non_exhaustive()
+    }
 }
 
 pub(super) fn store_id(options: &Id) -> Result<(), Failure> {
@@ -33,6 +40,12 @@ pub(super) fn store_id(options: &Id) -> Result<(), Failure> {
 pub(super) fn store_key(options: &Key) -> Result<(), Failure> {
     // Don't print the key: terminals may be recorded.
     let key = value(&options.key, SECRET_KEY)?;
+    if options.key != "-" {
+        note(
+            "concoord: arguments appear in the list of processes and in the history of the shell; \
+             `concoord route53key -` reads the key from standard input",
+        );
+    }
     store(SECRET_KEY, &key, &format!("Adding {SECRET_KEY} to CONFIG."))
 }
 
@@ -68,4 +81,14 @@ fn value(given: &str, name: &str) -> Result<String, Failure> {
         return Err(Failure::usage(text));
     }
     Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_omits_the_secret_key() {
+        assert_eq!(format!("{:?}", Key { key: "hunter2".into() }), "Key { .. }");
+    }
 }

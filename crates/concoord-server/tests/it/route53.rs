@@ -495,7 +495,10 @@ fn keys_are_stored_and_never_printed() {
     );
     assert_eq!(output_of(&["route53id", ID]), "AWS_ACCESS_KEY_ID is already in the CONFIG file.\n");
     assert_eq!(output_of(&["route53key", SECRET]), "Adding AWS_SECRET_ACCESS_KEY to CONFIG.\n");
+    let advice = text(&run(&at, &["route53key", SECRET]).stderr);
+    assert!(advice.contains("`concoord route53key -` reads the key from standard input"));
     let mut again = concoord(&["route53key", "-"])
+        .stderr(Stdio::piped())
         .envs(at.iter().cloned())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -503,6 +506,7 @@ fn keys_are_stored_and_never_printed() {
         .unwrap();
     again.stdin.take().unwrap().write_all(format!("{SECRET}\n").as_bytes()).unwrap();
     let output = again.wait_with_output().unwrap();
+    assert_eq!(text(&output.stderr), "");
     assert_eq!(text(&output.stdout), "AWS_SECRET_ACCESS_KEY is already in the CONFIG file.\n");
     let file = folder.path().join("concoord/CONFIG");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
