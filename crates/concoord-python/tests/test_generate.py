@@ -98,3 +98,10 @@ def test_error_names_the_file_that_cannot_be_written(
     assert "concoord object: can't write" in output.err
     assert sorted(path.name for path in folder.iterdir() if "new" in path.name) == []
     sys.modules.pop("shapes", None)
+
+
+def test_planted_link_is_not_followed(folder: Path) -> None:
+    for name in (".tencounterproxy.py.new", "tencounterproxy.py"):
+        (folder / name).symlink_to("target")
+    assert generate("-o", "tencounter.TenCounter").returncode == 0
+    assert not (folder / "target").exists()

@@ -204,9 +204,11 @@ def _prefixes(name: str, source: str) -> Iterator[str]:
 
 def _replace(path: Path, source: str) -> None:
     """Write a file atomically."""
-    new = path.with_name(f".{path.name}.new")
+    # Not with `tempfile`, whose files only their owner can read.
+    new = path.with_name(f".{path.name}.{os.urandom(8).hex()}")
     try:
-        new.write_text(source, encoding="utf-8")
+        with new.open("x", encoding="utf-8") as file:
+            file.write(source)
         os.replace(new, path)  # noqa: PTH105 - its errors name both files
     finally:
         new.unlink(missing_ok=True)

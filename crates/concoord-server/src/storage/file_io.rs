@@ -75,8 +75,9 @@ fn write_and_rename(
     write: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     maybe_fail("create", kind)?;
-    let file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(temporary)?;
+    // Never reuse a file: it may be a link, or readable by others. If it stays, `open` fails.
+    drop(fs::remove_file(temporary));
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
     maybe_fail("write", kind)?;
     write(&file)?;
     // Persist the content before the name, otherwise a crash could leave an empty file.

@@ -594,3 +594,12 @@ fn full_disk_is_reported_and_writing_resumes_when_there_is_space() {
     drop(storage);
     assert_eq!(open(&path).1.unwrap().records.iter().filter(|record| record.index == 3).count(), 1);
 }
+
+#[test]
+fn link_at_the_name_of_a_temporary_file_is_not_followed() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, target) = (folder.path().join("log-1"), folder.path().join("target"));
+    std::os::unix::fs::symlink(&target, file_io::temporary(&path)).unwrap();
+    file_io::write_whole(&path, file_io::Kind::Segment, |_| Ok(())).unwrap();
+    assert!(path.exists() && !target.exists());
+}
