@@ -124,9 +124,11 @@ impl WorkerSpec {
     /// The worker for Python classes, with that interpreter.
     #[must_use]
     pub fn python(python: &Path, classes: Vec<String>) -> Self {
+        let mut command = vec![python.into()];
+        command.extend(crate::python_process::arguments("concoord._worker"));
         Self {
             classes,
-            command: vec![python.into(), "-m".into(), "concoord._worker".into()],
+            command,
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),
         }

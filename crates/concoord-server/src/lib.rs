@@ -32,6 +32,7 @@ mod listener;
 pub mod logging;
 mod peers;
 mod process_watch;
+mod python_process;
 mod replica_handle;
 mod snapshot_transfer;
 pub mod storage;

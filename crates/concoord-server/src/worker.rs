@@ -35,6 +35,7 @@ use crate::connection::{ReadError, Reader};
 use crate::fail_point::{before_worker_event, maybe_abort};
 use crate::inbox::Inbox;
 use crate::journal::{Journal, NextMessage};
+use crate::python_process;
 use crate::task::Task;
 use crate::worker::state_pipes::StatePipes;
 
@@ -431,12 +432,11 @@ fn spawn(spec: &WorkerSpec) -> io::Result<Process> {
     ours.set_nonblocking(true)?;
     let (reader, writer) = UnixStream::from_std(ours)?.into_split();
     let (program, arguments) = spec.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut child = Command::new(program)
+    let mut child = Command::from(python_process::command(program))
         .args(arguments)
         // All replicas must compute the same results, so hashes, texts and times must not depend on
         // the host.
         .env("PYTHONHASHSEED", "0")
-        .env("PYTHONPATH", python_path()?)
         .env("LC_ALL", "C.UTF-8")
         .env("TZ", "UTC")
         .env(TUNABLES, tunables())
@@ -475,14 +475,6 @@ fn tunables() -> OsString {
     }
     tunables.push(HUGE_PAGES);
     tunables
-}
-
-/// Returns the module path: that of the user, then the current folder.
-fn python_path() -> io::Result<OsString> {
-    let path = env::var_os("PYTHONPATH").unwrap_or_default();
-    let folders = env::split_paths(&path).filter(|folder| !folder.as_os_str().is_empty());
-    let all = folders.chain([env::current_dir()?]);
-    env::join_paths(all).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
 /// Copies the output of a worker to the log, line by line, and the last lines to `tail`.

@@ -1,10 +1,19 @@
-"""Imports the class that `-o module.Class` names, and explains errors."""
+"""Imports the class that `-o module.Class` names, and explains errors.
+
+The current folder comes last in the module path, so its files replace no installed module. That is
+not enough if other users can write to it, as to /tmp: many modules try to import others that are
+not installed. So in such a folder, the files of other users are ignored.
+"""
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import os
+import stat
 import sys
+from importlib import machinery
+from pathlib import Path
+from typing import Any, NoReturn
 
 from concoord import _traceback
 
@@ -14,14 +23,17 @@ class LoadError(Exception):
 
 
 def load_class(name: str) -> type:
-    """Import a class by its dotted name, from PYTHONPATH and the current folder."""
+    """Import a class by its dotted name, from the module path or the current folder."""
     module_name, _, class_name = name.rpartition(".")
     if not module_name or not class_name:
         message = f"'{name}' is not the name of a class: write it as module.Class"
         raise LoadError(message)
-    folder = os.getcwd()  # noqa: PTH109 - sys.path contains strings
-    if folder not in sys.path and "" not in sys.path:
-        sys.path.insert(0, folder)
+    folder = Path.cwd()
+    if str(folder) not in sys.path:
+        sys.path.append(str(folder))
+        if folder.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            sys.path_importer_cache[str(folder)] = _SharedFolderFinder(folder)
+    _check_not_hidden(module_name, folder)
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
@@ -43,6 +55,57 @@ def load_class(name: str) -> type:
     if classes:
         message += f"; it has {', '.join(classes)}"
     raise LoadError(message)
+
+
+class _SharedFolderFinder(machinery.FileFinder):
+    """Finds only modules of this user, of root, of the caller of sudo and of the folder's owner."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(
+            str(folder),
+            (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
+            (_UncachedLoader, machinery.SOURCE_SUFFIXES),
+            (machinery.SourcelessFileLoader, machinery.BYTECODE_SUFFIXES),
+        )
+        self._owners = {os.geteuid(), 0, int(os.environ.get("SUDO_UID") or 0), folder.stat().st_uid}
+
+    def find_spec(self, fullname: str, target: Any = None) -> machinery.ModuleSpec | None:
+        spec = super().find_spec(fullname, target)
+        if spec is None:
+            return None
+        paths = filter(None, [spec.origin, *(spec.submodule_search_locations or ())])
+        return spec if all(os.lstat(path).st_uid in self._owners for path in paths) else None
+
+
+class _UncachedLoader(machinery.SourceFileLoader):
+    """Ignores `__pycache__`, which another user may have created."""
+
+    def path_stats(self, path: str) -> NoReturn:
+        # Python uses no cache for a source without a modification time.
+        raise OSError(path)
+
+
+def _check_not_hidden(module_name: str, folder: Path) -> None:
+    """Raise `LoadError` if the folder contains the module, but an import would not load it."""
+    top, *rest = module_name.split(".")
+    stem = folder.joinpath(top, *rest)
+    file = next(filter(os.path.isfile, [f"{stem}/__init__.py", f"{stem}.py"]), None)
+    if file is None or top in {"concoord", "__main__"}:
+        return
+    local = machinery.PathFinder.find_spec(top, [str(folder)])
+    used = importlib.util.find_spec(top)
+    if used is None:
+        message = (
+            f"module '{top}' in {folder} is ignored, because it belongs to another user and others "
+            "can write to this folder: copy it to a folder of your own"
+        )
+        raise LoadError(message)
+    if local and used.origin and Path(used.origin).resolve() != Path(local.origin or "").resolve():
+        message = (
+            f"{file} is shadowed by the module '{top}' ({used.origin}): rename yours, or run the "
+            "command in another folder to use that one"
+        )
+        raise LoadError(message)
 
 
 def _is_of(module_name: str, each: object) -> bool:

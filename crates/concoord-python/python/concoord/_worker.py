@@ -1,4 +1,4 @@
-"""The worker, a process that hosts the objects of one replica: `python -m concoord._worker`.
+"""The worker, a process that hosts the objects of one replica.
 
 Its standard input is a socket to the replica. `concoord._concoord.Worker` receives the messages and
 calls the `Host` in this module, which imports the classes, stores the objects, and forks to write
@@ -15,6 +15,7 @@ import os
 import pickle
 import signal
 import sys
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback, _waits
@@ -364,7 +365,17 @@ def _restart_deterministic() -> None:
 
         # If a sandbox forbids this, only classes that print or sort addresses are affected.
         ctypes.CDLL(None).personality(ADDR_NO_RANDOMIZE)
+    _close_files_on_exec()
     os.execve(sys.executable, sys.orig_argv, {**os.environ, **wanted})  # noqa: S606 - this program
+
+
+def _close_files_on_exec() -> None:
+    """Give up the files that the replica has inherited itself. They may contain credentials."""
+    for path in Path("/proc/self/fd").glob("*"):
+        if int(path.name) > sys.stderr.fileno():
+            # The descriptor that listed the folder is closed already.
+            with contextlib.suppress(OSError):
+                os.set_inheritable(int(path.name), False)
 
 
 def main() -> None:

@@ -42,6 +42,9 @@ COUNTER = "concoord.object.counter.Counter"
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 """Makes workers check that read-only methods change nothing."""
 
+_PROGRAM = (sys.executable, str(Path(__file__).with_name("__main__.py")))
+"""The `concoord` command. With `-m`, Python would import from the current folder first."""
+
 _HOSTS = itertools.count()
 _POLL_SECONDS = 0.05
 """The interval at which `leader` asks the replicas."""
@@ -110,7 +113,7 @@ class Replica:
     def _command(self) -> list[str]:
         cluster = self._cluster
         others = [each.address for each in cluster.replicas if each is not self and each.alive]
-        command = [sys.executable, "-m", "concoord", "replica", "-o", cluster.object]
+        command = [*_PROGRAM, "replica", "-o", cluster.object]
         command += ["-a", self.host, "-p", str(self._port), *cluster.options]
         if cluster.separate_hosts:
             command += ["--peer-death", "none"]
@@ -221,7 +224,7 @@ class Cluster:
     def status(self, replica: Replica | None = None) -> dict[str, Any]:
         """Return the output of `concoord status --json`, of one replica or of any that is alive."""
         address = replica.address if replica else self.address
-        command = [sys.executable, "-m", "concoord", "status", "--json", "-b", address]
+        command = [*_PROGRAM, "status", "--json", "-b", address]
         done = subprocess.run(  # noqa: S603 - the command of this package
             command, capture_output=True, check=False, timeout=self.timeout
         )

@@ -1,10 +1,10 @@
 //! `concoord object`: writes the proxy of a Python class. Python does the work.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use super::exit::{Exit, Failure};
 use super::python;
+use crate::python_process;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
@@ -30,8 +30,8 @@ const GENERATE: &str = "concoord._generate";
 pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
     let python = python::choose(options.python.as_deref(), installed.as_deref());
     let name = python.display();
-    let mut command = Command::new(&python);
-    command.args(["-m", GENERATE, "-o", &options.objectname]);
+    let mut command = python_process::command(&python);
+    command.args(python_process::arguments(GENERATE)).args(["-o", &options.objectname]);
     command.args(["-p", &options.proxytype.to_string()]);
     if options.verbose {
         command.arg("-v");
