@@ -37,6 +37,8 @@ pub enum RestoreError {
     InvalidObject(postcard::Error),
     #[error("the snapshot of a witness can't be read: {0}")]
     InvalidView(postcard::Error),
+    #[error("the snapshot contains an invalid view")]
+    ImpossibleView,
     #[error("the snapshot has another default object")]
     OtherDefaultObject,
     #[error("the snapshot contains an object without a name")]

@@ -55,7 +55,7 @@ use raft_rs::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
 
 use self::elections::EarlyElection;
 pub use self::envelope::Envelope;
-use self::envelope::{change_entry, change_of, conf_change, record_of};
+use self::envelope::{change_entry, change_of, conf_change, is_well_formed, record_of};
 use self::logging::ToTracing;
 use self::memory::MemoryLog;
 use self::persistence::Persistence;
@@ -366,7 +366,7 @@ impl Consensus {
             return;
         }
         if !self.is_plausible(&message) {
-            tracing::warn!(?message, "dropped an invalid message");
+            tracing::warn!(from = message.from, "dropped an invalid message");
             return;
         }
         // A replica votes even if it does not know yet that it was promoted: the others may need
@@ -393,7 +393,9 @@ impl Consensus {
     )]
     fn is_plausible(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
+        let role = self.node.raft.state;
         match message.get_msg_type() {
+            _ if !is_well_formed(message) => false,
             // The sender no longer leads. The library answers with the new term and ignores the
             // entries.
             MessageType::MsgAppend if (1..self.term()).contains(&message.term) => true,
@@ -410,16 +412,15 @@ impl Consensus {
             MessageType::MsgAppendResponse => {
                 !self.is_leader() || message.index <= log.last_index() || message.reject
             }
-            MessageType::MsgTimeoutNow => self.may_campaign(),
-            MessageType::MsgHeartbeat => message.commit <= log.last_index(),
-            MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => message.entries.len() == 1,
-            MessageType::MsgSnapshot => {
-                let members = message.get_snapshot().get_metadata().get_conf_state();
-                let voters = members.get_voters();
-                // No member is both a voter and a learner.
-                !voters.is_empty()
-                    && !members.get_learners().iter().any(|learner| voters.contains(learner))
+            // A candidate asks for votes only after it has persisted its log.
+            MessageType::MsgRequestVoteResponse if role == StateRole::Candidate => {
+                self.node.raft.promotable() && log.persisted == log.last_index()
             }
+            MessageType::MsgRequestPreVoteResponse if role == StateRole::PreCandidate => {
+                self.may_campaign()
+            }
+            MessageType::MsgTimeoutNow => !self.is_leader() && self.may_campaign(),
+            MessageType::MsgHeartbeat => message.commit <= log.last_index(),
             _ => true,
         }
     }

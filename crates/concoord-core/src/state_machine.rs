@@ -488,6 +488,9 @@ impl Machine {
     /// Replaces the state by a snapshot. Returns the state that the worker must restore.
     pub(crate) fn restore(&mut self, snapshot: &Snapshot) -> Result<Option<Bytes>, RestoreError> {
         let (state, built_ins) = State::decode(&snapshot.state)?;
+        if !state.view.is_valid() {
+            return Err(RestoreError::ImpossibleView);
+        }
         self.built_ins
             .restore(built_ins, |id| state.directory.name(id).map(|name| name.class.as_str()))?;
         // The snapshot replaces the effects of unfinished calls.

@@ -268,6 +268,11 @@ impl View {
         Self { cluster, fork, number: 1, members, ..Self::default() }
     }
 
+    /// Whether a view from a snapshot has a voter, and numbers that can still grow.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.voters().next().is_some() && self.number.max(self.recovery_epoch) <= u64::MAX / 2
+    }
+
     /// Applies a change.
     pub fn apply(&mut self, change: Change) {
         self.number += 1;
@@ -335,7 +340,7 @@ impl View {
             let last = last.map(|at| self.removed.remove(at));
             let mut divergences = 0;
             if reason == RemovalReason::Diverged {
-                let recent = last.filter(|last| last.at_ms + CONSECUTIVE_MS >= at_ms);
+                let recent = last.filter(|last| at_ms.saturating_sub(last.at_ms) <= CONSECUTIVE_MS);
                 divergences = recent.map_or(0, |last| last.divergences).saturating_add(1);
             }
             self.removed.insert(0, Removed { id, address, at_ms, reason, divergences });
@@ -448,6 +453,8 @@ mod tests {
         assert_eq!(times(2, RemovalReason::Diverged), 2);
         assert_eq!(times(3 + CONSECUTIVE_MS, RemovalReason::Diverged), 1);
         assert_eq!(times(4 + CONSECUTIVE_MS, RemovalReason::Left), 0);
+        assert_eq!(times(u64::MAX, RemovalReason::Diverged), 1);
+        assert_eq!(times(u64::MAX, RemovalReason::Diverged), 2);
     }
 
     #[test]

@@ -114,7 +114,8 @@ impl Clock {
     /// entry and of one that is proposed now.
     pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
         // Also bring log time now and then before the timer is due.
-        let Some(timer) = timer.filter(|at| (*at).min(applied_ms + LOST_MAX_MS) <= entry_ms) else {
+        let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);
+        let Some(timer) = timer.filter(|at| (*at).min(latest_ms) <= entry_ms) else {
             return false;
         };
         let is_proposed =
@@ -176,5 +177,10 @@ mod tests {
         assert!(clock.must_wake(Some(1_000), 0, 1_002), "that entry was lost");
         // Log time is replicated also long before the timer fires.
         assert!(clock.must_wake(Some(90_000), 0, LOST_MAX_MS));
+    }
+
+    #[test]
+    fn greatest_log_time_does_not_overflow() {
+        assert!(clock_at(0).must_wake(Some(1), u64::MAX, u64::MAX));
     }
 }

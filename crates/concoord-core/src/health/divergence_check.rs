@@ -416,7 +416,7 @@ impl AnswerHistory {
         }
 
         // Compare only entries that both histories cover.
-        let both = theirs.start.max(self.start) + 1..=theirs.end.min(progress.index);
+        let both = theirs.start.max(self.start).saturating_add(1)..=theirs.end.min(progress.index);
         let first = self
             .latest
             .iter()

@@ -78,8 +78,8 @@ impl Consensus {
         if !raft.promotable() || raft.raft_log.applied < self.node.store().start() {
             return false;
         }
-        let is_only_voter = self.node.store().members.voters == [raft.id];
-        !is_only_voter || self.oldest_unpersisted().is_none()
+        let is_log_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
+        !raft.prs().is_singleton() || is_log_persisted && self.oldest_unpersisted().is_none()
     }
 
     pub(super) fn campaign(&mut self) {

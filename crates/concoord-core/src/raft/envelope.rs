@@ -1,5 +1,6 @@
 //! Converts the messages and entries of the library to our own encoding, and back.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -58,7 +59,7 @@ struct WireSnapshot {
 }
 
 /// The types of message that are sent between replicas. The position is the number on the wire.
-const KINDS: [MessageType; 13] = [
+pub(super) const KINDS: [MessageType; 13] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
     MessageType::MsgRequestVote,
@@ -73,6 +74,9 @@ const KINDS: [MessageType; 13] = [
     MessageType::MsgRequestPreVote,
     MessageType::MsgRequestPreVoteResponse,
 ];
+
+/// Maximum term or index in a message. No cluster reaches it, and adding to it does not overflow.
+const NUMBER_MAX: u64 = u64::MAX / 2;
 
 impl Envelope {
     /// Returns the receiver.
@@ -287,6 +291,47 @@ impl WireSnapshot {
         metadata.mut_conf_state().voters = self.voters;
         metadata.mut_conf_state().learners = self.learners;
         snapshot
+    }
+}
+
+/// Whether the message is valid by itself, whatever the state of its receiver.
+///
+/// The library gives 0 special meanings: as an id it is no replica, as the term of a message it
+/// skips all checks of the term, and as the term of an entry it matches every missing entry.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other types have no rules of their own")]
+pub(super) fn is_well_formed(message: &Message) -> bool {
+    let kind = message.get_msg_type();
+    let snapshot = message.get_snapshot().get_metadata();
+    let numbers = [message.term, message.index, message.reject_hint, snapshot.index];
+    if numbers.iter().any(|number| *number > NUMBER_MAX)
+        || [0, message.to].contains(&message.from)
+        || (message.term == 0) != (kind == MessageType::MsgReadIndex)
+        || message.has_snapshot() != (kind == MessageType::MsgSnapshot)
+        || message.request_snapshot != 0
+    {
+        return false;
+    }
+    match kind {
+        MessageType::MsgAppend => {
+            let terms = message.entries.iter().map(|entry| entry.term);
+            [1, message.log_term].into_iter().chain(terms).chain([message.term]).is_sorted()
+        }
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => message.entries.len() == 1,
+        MessageType::MsgSnapshot => {
+            let members = snapshot.get_conf_state();
+            let mut ids = BTreeSet::new();
+            snapshot.index > 0
+                && (1..=message.term).contains(&snapshot.term)
+                && !members.voters.is_empty()
+                && members
+                    .voters
+                    .iter()
+                    .chain(&members.learners)
+                    .all(|id| *id > 0 && ids.insert(id))
+        }
+        // Only the leader itself starts a transfer.
+        MessageType::MsgTransferLeader => false,
+        _ => true,
     }
 }
 

@@ -32,6 +32,9 @@ impl WitnessLog {
         }
         let view: View =
             postcard::from_bytes(&snapshot.state).map_err(RestoreError::InvalidView)?;
+        if !view.is_valid() {
+            return Err(RestoreError::ImpossibleView);
+        }
         base.machine.state.view = view.clone();
         self.start = Some((snapshot.index, view));
         self.changes.clear();

@@ -1,5 +1,6 @@
 use super::*;
 use crate::limits::LOG_BYTES_MAX;
+use crate::view::RemovalReason;
 
 /// Three voters. The tests deliver their messages.
 struct Trio(Vec<Consensus>);
@@ -116,6 +117,69 @@ fn invalid_message_is_dropped() {
             }
         }
     }
+}
+
+/// The receivers are a leader, a follower, a candidate, and a replica without a log.
+#[test]
+fn random_messages_cause_no_panic() {
+    let run = |seed| {
+        let mut random = Random(seed);
+        let mut trio = Trio::new();
+        trio.0.push(Consensus::join(ReplicaId(4), trio.0[0].timing, 4, false));
+        trio.0[2].campaign();
+        let to = random.below(4);
+        for _ in 0..50 {
+            let receiver = &mut trio.0[to];
+            receiver.receive(Envelope::pack(random_message(receiver, &mut random)), false);
+            match random.below(8) {
+                0 => receiver.tick(),
+                1 => receiver.campaign(),
+                2 if receiver.is_leader() => _ = receiver.propose(vec![1]),
+                3 | 4 => drop(trio.output(to)),
+                _ => {}
+            }
+        }
+    };
+    let failed = (0..10_000).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    assert_eq!(failed.collect::<Vec<u64>>(), [0; 0], "these seeds panic");
+}
+
+/// Returns a message whose numbers are extreme, or near those that the receiver expects.
+fn random_message(to: &Consensus, random: &mut Random) -> Message {
+    let mut message = Message::default();
+    message.set_msg_type(envelope::KINDS[random.below(envelope::KINDS.len())]);
+    (message.from, message.to) = (random.next() % 5, to.id().0);
+    message.reject = random.below(2) == 0;
+    let entries = random.next() % 3;
+    let mut near = |number: u64| match random.below(12) {
+        0 => 0,
+        1 => u64::MAX,
+        2 | 3 => number.saturating_sub(1),
+        4 | 5 => number.saturating_add(1),
+        _ => number,
+    };
+    let (term, index) = (to.term(), to.last_index());
+    (message.term, message.index) = (near(term), near(index));
+    message.log_term = near(to.node.raft.raft_log.last_term());
+    (message.commit, message.commit_term) = (near(index), near(term));
+    (message.reject_hint, message.request_snapshot) = (near(index), near(0));
+    for at in 1..=entries {
+        let id = ReplicaId(near(2));
+        let mut entry = match near(1) {
+            0 => change_entry(&Change::Promote(id)),
+            2 => change_entry(&Change::Remove { id, at_ms: 0, reason: RemovalReason::Died }),
+            _ => Entry::default(),
+        };
+        (entry.term, entry.index) = (near(term), near(message.index.wrapping_add(at)));
+        message.entries.push(entry);
+    }
+    if message.get_msg_type() == MessageType::MsgSnapshot {
+        let snapshot = message.mut_snapshot().mut_metadata();
+        (snapshot.term, snapshot.index) = (near(term), near(index));
+        snapshot.mut_conf_state().voters = (0..entries).map(|_| near(to.id().0)).collect();
+        snapshot.mut_conf_state().learners = vec![near(5)];
+    }
+    message
 }
 
 /// The leader is dead. The fourth replica has applied its own removal. The others don't know of the

@@ -669,3 +669,13 @@ fn revocation_has_the_latest_time_of_leader_operator_and_earlier_revocations() {
         assert_eq!(harness.machine.state.revocations["web"], expected);
     }
 }
+
+#[test]
+fn snapshot_with_an_invalid_view_is_an_error() {
+    for view in [View::default(), View { number: u64::MAX, ..machine().state.view }] {
+        let mut sender = machine();
+        sender.state.view = view;
+        let state = sender.capture().encode();
+        assert!(machine().restore(&Snapshot { index: 1, term: 1, state, object: None }).is_err());
+    }
+}

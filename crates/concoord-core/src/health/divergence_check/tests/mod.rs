@@ -168,3 +168,11 @@ fn answer_history_is_bounded() {
     assert_eq!(copy.check.history.digest_at(9, ran), None);
     assert!(copy.check.history.digest_at(10, ran).is_some());
 }
+
+#[test]
+fn list_that_starts_at_the_greatest_index_shows_no_difference() {
+    let copy = TestReplica::default();
+    let list = AnswerList { start: u64::MAX, digest: 0, end: 0, answers: Vec::new() };
+    let first = copy.check.history.first_difference(&list, copy.progress());
+    assert_eq!(first, FirstDifference::Unknown);
+}
