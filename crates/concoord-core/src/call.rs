@@ -265,3 +265,19 @@ pub enum Refusal {
     )]
     SessionQuota(String),
 }
+
+impl Refusal {
+    /// Returns whether a replica may send this without asking the leader. Then it does not show that
+    /// the session is alive.
+    #[must_use]
+    pub const fn may_be_local(&self) -> bool {
+        matches!(
+            self,
+            Self::Denied(_)
+                | Self::TooLarge { .. }
+                | Self::NoSuchObject(_)
+                | Self::NoSuchMethod { .. }
+                | Self::Malformed(_)
+        )
+    }
+}

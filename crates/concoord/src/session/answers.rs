@@ -90,11 +90,7 @@ impl Session {
                 self.session_expired(now);
             }
             Answer::Reply { sequence, outcome } => {
-                let at = self.calls.sent_at(sequence);
-                if let Some((ticket, releasable)) = self.calls.finish(sequence, &outcome) {
-                    self.finish(ticket, Ok(Reply::Outcome(outcome, releasable)));
-                }
-                self.call_answered(now, at);
+                self.reply(now, sequence, outcome);
             }
             Answer::Parked { sequence } => {
                 let at = self.calls.sent_at(sequence);
@@ -136,6 +132,15 @@ impl Session {
             | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);
+    }
+
+    fn reply(&mut self, now: Duration, sequence: u64, outcome: Outcome) {
+        let at = self.calls.sent_at(sequence);
+        let is_local = matches!(&outcome, Outcome::Refused(refusal) if refusal.may_be_local());
+        if let Some((ticket, releasable)) = self.calls.finish(sequence, &outcome) {
+            self.finish(ticket, Ok(Reply::Outcome(outcome, releasable)));
+        }
+        if is_local { self.not_confirmed(now) } else { self.call_answered(now, at) }
     }
 
     /// The replica has answered a call that was first sent at `at`.

@@ -531,6 +531,15 @@ impl Session {
         self.flush(now);
     }
 
+    /// A call was answered, but may not have renewed the session. So it must not delay the next
+    /// keep-alive.
+    pub(super) fn not_confirmed(&mut self, now: Duration) {
+        if let Link::Up(connection) = &mut self.link {
+            connection.last_sent_at = connection.keep_alive_sent_at.unwrap_or(self.confirmed_at);
+        }
+        self.flush(now);
+    }
+
     /// Sends queued calls, as far as possible.
     pub(super) fn flush(&mut self, now: Duration) {
         let Link::Up(connection) = &mut self.link else { return };

@@ -89,3 +89,23 @@ fn idle_client_stops_reconnecting_once_its_session_has_expired() {
     harness.call();
     assert_eq!(harness.accept(1).session, Some((CLUSTER, SESSION)), "the session may still exist");
 }
+
+fn denied(sequence: u64) -> Answer {
+    Answer::Reply { sequence, outcome: Outcome::Refused(Refusal::Denied("no right".into())) }
+}
+
+/// The replica may be cut off, while the others give the locks of this session away.
+#[test]
+fn denied_calls_neither_confirm_the_session_nor_replace_keep_alives() {
+    let mut harness = Harness::open(&[1]);
+    let confirmed_at = harness.session.confirmed_at;
+    for _ in 0..2 {
+        harness.advance(Duration::from_secs(1));
+        harness.call();
+        let sequence = calls(&harness.received())[0].0;
+        harness.send(&denied(sequence));
+    }
+    assert_eq!(harness.session.confirmed_at, confirmed_at);
+    harness.advance(Duration::from_secs(1));
+    assert_eq!(harness.received(), [Request::KeepAlive(SESSION)]);
+}
