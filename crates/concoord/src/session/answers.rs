@@ -137,7 +137,9 @@ impl Session {
     fn reply(&mut self, now: Duration, sequence: u64, outcome: Outcome) {
         let at = self.calls.sent_at(sequence);
         let is_local = matches!(&outcome, Outcome::Refused(refusal) if refusal.may_be_local());
-        if let Some((ticket, releasable)) = self.calls.finish(sequence, &outcome) {
+        if let Some(outcome) = self.calls.check_denial(sequence, outcome)
+            && let Some((ticket, releasable)) = self.calls.finish(sequence, &outcome)
+        {
             self.finish(ticket, Ok(Reply::Outcome(outcome, releasable)));
         }
         if is_local { self.not_confirmed(now) } else { self.call_answered(now, at) }

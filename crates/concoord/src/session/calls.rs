@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{Call, CallId, Guard, ObjectName, Outcome, SessionId};
+use concoord_core::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
 use concoord_core::limits::{
     CONNECTION_BYTES_MAX, RECEIVED_MAX, SESSION_CALLS_MAX, SESSION_IDLE_REPLY_BYTES,
 };
@@ -121,6 +121,8 @@ struct SentCall {
     cancelled: bool,
     /// The call was sent more than once, so the session doesn't know whether it was parked.
     repeated: bool,
+    /// A repeated copy was denied with this text; see [`Calls::check_denial`].
+    denial: Option<String>,
 }
 
 impl Calls {
@@ -349,6 +351,7 @@ impl Calls {
             }),
             cancelled: false,
             repeated: false,
+            denial: None,
         };
         self.sent.insert(number, sent);
         number
@@ -475,6 +478,28 @@ impl Calls {
         // A cancellation still awaits its own answer.
         if !is_cancelled {
             self.resent.remove(&number);
+        }
+    }
+
+    /// Returns the outcome of a call, or `None` if this reply does not decide it.
+    ///
+    /// The token may have lost a right since the first copy of a call was sent. So if a repeated
+    /// copy is denied, the session cancels the call. The reply to that tells whether it has run.
+    pub(super) fn check_denial(&mut self, number: u64, outcome: Outcome) -> Option<Outcome> {
+        let Outcome::Refused(refusal) = &outcome else { return Some(outcome) };
+        let sent = self.sent.get_mut(&number).or_else(|| self.parked.get_mut(&number));
+        match (refusal, sent) {
+            (Refusal::Denied(text), Some(sent)) if sent.repeated => {
+                sent.denial = Some(text.clone());
+                sent.cancelled = true;
+                self.resent.remove(&number);
+                self.to_resend.push_back(number);
+                None
+            }
+            (Refusal::Cancelled, Some(SentCall { denial: Some(text), .. })) => {
+                Some(Outcome::Refused(Refusal::Denied(text.clone())))
+            }
+            _ => Some(outcome),
         }
     }
 

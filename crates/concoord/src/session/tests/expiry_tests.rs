@@ -109,3 +109,22 @@ fn denied_calls_neither_confirm_the_session_nor_replace_keep_alives() {
     harness.advance(Duration::from_secs(1));
     assert_eq!(harness.received(), [Request::KeepAlive(SESSION)]);
 }
+
+#[test]
+fn repeated_call_that_is_denied_gets_the_outcome_of_its_first_copy() {
+    let result = Outcome::Returned(Bytes::new());
+    let denial = Outcome::Refused(Refusal::Denied("no right".into()));
+    for (outcome, expected) in
+        [(result.clone(), result), (Outcome::Refused(Refusal::Cancelled), denial)]
+    {
+        let mut harness = Harness::open(&[1]);
+        let ticket = harness.call();
+        harness.disconnect();
+        harness.serve(1, &[1]);
+        let sequence = calls(&harness.received())[0].0;
+        harness.send(&denied(sequence));
+        assert_eq!(cancels(&harness.received()), [sequence]);
+        harness.send(&Answer::Reply { sequence, outcome });
+        assert_eq!(harness.results(), [(ticket, Ok(Reply::Outcome(expected, None)))]);
+    }
+}
