@@ -112,6 +112,13 @@ impl Machine {
     /// Runs a call of a built-in object.
     pub(super) fn apply_native(&mut self, index: u64, call: &Call, emit: &mut impl FnMut(Effect)) {
         let id = call.id();
+        // The log contains a read if that acknowledges replies. It must not create its object.
+        if !call.received.is_empty()
+            && self.is_read_only(call)
+            && let Some(outcome) = self.read(call)
+        {
+            return self.finish(id, &outcome, emit);
+        }
         let object = match self.native(&call.object) {
             Ok(object) => object,
             Err(refusal) => return self.finish(id, &Outcome::Refused(refusal), emit),

@@ -679,3 +679,20 @@ fn snapshot_with_an_invalid_view_is_an_error() {
         assert!(machine().restore(&Snapshot { index: 1, term: 1, state, object: None }).is_err());
     }
 }
+
+#[test]
+fn read_in_the_log_does_not_create_a_watched_object() {
+    let mut harness = Harness::new();
+    let object = ObjectName { class: String::new(), name: "hits".into() };
+    harness.call(1, 1, &object, "__concoordwatch__");
+    let read = Call {
+        method: "getvalue".into(),
+        received: vec![0],
+        object: object.clone(),
+        ..Call::default()
+    };
+    harness.apply(Command::Call(Call { session: SessionId(1), sequence: 2, ..read }));
+    harness.call_with(2, 1, &object, crate::object::CREATE, vec![Value::Int(5)]);
+    harness.call(2, 2, &object, "getvalue");
+    assert_eq!(harness.replies(), [(2, 2, Outcome::Returned(Value::Int(5).encode().unwrap()))]);
+}
