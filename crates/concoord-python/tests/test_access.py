@@ -46,7 +46,6 @@ def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
         machine.run("ann", DOCTEST.format(sudo=sudo), stdin=CODE)
         machine.run("ann", f"{sudo} concoord call __concoordinit__")
     assert "14001" in machine.run("ann", "dig -t txt counterdomain.com @127.0.0.1")
-    assert "14001" in machine.run("root", "concoord status")
 
 
 @pytest.mark.parametrize("sudo", ["", "sudo"])
@@ -70,7 +69,8 @@ def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
 
     token = machine.run("ann", "concoord key client bob --call '*'")
     machine.run("bob", "umask 077; cat >token; concoord call increment --key token", stdin=token)
-    assert machine.run("ann", "concoord call getvalue") == "1\n"
+    by_root = "concoord call getvalue --key /home/ann/.config/concoord/keys"
+    assert machine.run("root", by_root) == "1\n"
 
 
 def test_user_who_takes_the_name_of_the_socket_gets_no_data(machine: Machine) -> None:
@@ -84,6 +84,7 @@ def test_user_who_takes_the_name_of_the_socket_gets_no_data(machine: Machine) ->
     machine.start("bob", f"python -c '{thief}'", ready="listening")
     machine.start("ann", FIRST)
     machine.run("ann", "concoord call increment; sudo concoord call increment")
+    machine.run("root", "concoord call increment", code=8)
     assert machine.run("bob", "cat stolen") == ""
 
 

@@ -7,8 +7,7 @@
 //! Any user may take that name before the replica does, to steal tokens or to grant false locks. So
 //! a client uses the socket only if the other end runs as root, as the client's user, or as the
 //! user who called sudo. Otherwise it uses TLS, where the replica must prove that it has the
-//! cluster key. There is one exception: root without a key file uses the socket of any user, and
-//! sends no token.
+//! cluster key.
 //!
 //! The client reads its key file for each connection. So it follows a key rotation without a
 //! restart.
@@ -55,21 +54,13 @@ pub(crate) fn connect_on_same_host(
     let socket = socket()?;
     connect(&socket, &name(address)?)?;
     let replica_uid = socket_peercred(&socket)?.uid;
-    let is_default = *credentials == Credentials::Default;
-    let token = if is_default && replica_uid == geteuid() {
-        None
-    } else {
-        let is_trusted = User::current().trusts(replica_uid.as_raw());
-        match credentials.token() {
-            Ok(token) if is_trusted => Some(token),
-            // Root without a key of its own may connect to the replicas of all users.
-            Err(error)
-                if is_default && error.is_missing() && (is_trusted || geteuid().is_root()) =>
-            {
-                None
-            }
-            Ok(_) | Err(_) => return Err(io::ErrorKind::PermissionDenied.into()),
-        }
+    if replica_uid != geteuid() && !User::current().trusts(replica_uid.as_raw()) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let token = match credentials {
+        Credentials::Named(_) => Some(credentials.token().map_err(io::Error::other)?),
+        Credentials::Default if replica_uid == geteuid() || geteuid().is_root() => None,
+        Credentials::Default => credentials.token().ok(),
     };
     // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the rest of the
     // client needs only one type.
@@ -95,7 +86,11 @@ pub(crate) fn tls_channel(credentials: &Credentials) -> io::Result<Channel> {
 pub fn describe_denial(reason: &io::Error, credentials: &Credentials) -> String {
     let used = match credentials.token() {
         Ok(token) => {
-            format!("This client is `{}`, by {}", token.claim(), credentials.path().display())
+            format!(
+                "The client has connected as `{}`, with the file {}",
+                token.claim(),
+                credentials.path().display()
+            )
         }
         Err(error) if error.is_missing() => {
             format!("User {} has none in {}", User::current().name, error.path().display())
