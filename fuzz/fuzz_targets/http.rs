@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use concoord_core::protocol::Status;
-use concoord_server::http_endpoints::{Audience, serve};
+use concoord_server::http_endpoints::{HttpClient, serve};
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};
 
@@ -19,7 +19,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut answers = Vec::new();
     // The server does not answer the last request if the stream ends right after it.
     let stream = join(data.chain(repeat(0).take(1)), &mut answers);
-    RUNTIME.block_on(serve(stream, Audience::OtherHost, || STATUS.clone()));
+    RUNTIME.block_on(serve(stream, HttpClient::OtherHost, || STATUS.clone()));
     let answers = str::from_utf8(&answers).unwrap();
     assert!(!answers.contains("concoord"), "{answers}");
     assert!(data != b"GET /livez HTTP/1.1\r\n\r\n" || answers.starts_with("HTTP/1.1 200"));

@@ -31,7 +31,7 @@ pub const FRAME_BYTES_PER_SECOND_MIN: u64 = 80 << 10;
 /// Buffer space for partly received frames at one replica, of all clients with the same name,
 /// without frames of up to [`SMALL_FRAME_BYTES`]. If it is full, a further frame waits until others
 /// are complete.
-pub const CLIENTS_BEGUN_BYTES_MAX: usize = 64 << 20;
+pub const CLIENT_BEGUN_BYTES_MAX: usize = 64 << 20;
 
 /// Buffer space for partly received frames of all peers of a replica. It is separate, so that
 /// clients can't delay replicas.

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use concoord_auth::Identity;
 use concoord_core::call::{Access, Call, ConnectionId};
 use concoord_core::durable::Snapshot;
-use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, CLIENTS_BEGUN_BYTES_MAX};
+use concoord_core::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
 use concoord_core::protocol::{
     AdminResponse, Answer, ClientHello, FrameError, KeyChange, Request, Status, Welcome,
     read_message,
@@ -35,6 +35,13 @@ const CONNECTION_QUOTA_DIVISOR: usize = 4;
 /// Maximum bytes of answers that the clients with one name have not read. Beyond it, connections
 /// with unread answers are closed.
 const CLIENT_UNREAD_BYTES_MAX: usize = 256 << 20;
+
+/// Maximum requests for an interface or the status between two ticks, for the clients with one name.
+/// Their answers are a hundred times as large. A connection that exceeds it is closed.
+const CLIENT_QUERIES_MAX: usize = 500;
+
+/// Connections that only operators may use, so that they can always revoke a token.
+const OPERATOR_CONNECTIONS: usize = 16;
 
 /// The clients of one replica.
 pub(crate) struct Clients {
@@ -62,6 +69,8 @@ struct ConnectedClient {
 /// The resources that the clients with one name use.
 struct Usage {
     connections: Cell<usize>,
+    /// See [`CLIENT_QUERIES_MAX`].
+    queries: Cell<usize>,
     frames: FrameBudget,
 }
 
@@ -139,7 +148,8 @@ impl Clients {
         let entry = usage.entry(identity.client_name().map(str::to_owned)).or_insert_with(|| {
             Rc::new(Usage {
                 connections: Cell::new(0),
-                frames: FrameBudget::new(CLIENTS_BEGUN_BYTES_MAX),
+                queries: Cell::new(0),
+                frames: FrameBudget::new(CLIENT_BEGUN_BYTES_MAX),
             })
         });
         Rc::clone(entry)
@@ -154,7 +164,8 @@ impl Clients {
         connections_max: usize,
     ) -> (Welcome, Option<Authorizer>) {
         // Check the limits on connections.
-        if self.connections.borrow().len() >= connections_max {
+        let reserved = identity.client_name().map_or(0, |_| OPERATOR_CONNECTIONS);
+        if self.connections.borrow().len() + reserved >= connections_max {
             let reason = "this replica has reached its maximum number of connections";
             return (Welcome::NotYet(reason.into()), None);
         }
@@ -194,8 +205,22 @@ impl Clients {
         if let Err(denial) = authorizer.check(&request) {
             let reason = denial.to_string();
             self.audit.refusal("request_refused", Some(identity), *source, &reason);
-            connection.send(&denial.answer(&request).ok_or(FrameError::Malformed(reason))?);
+            let answer = denial.answer(&request).ok_or(FrameError::Malformed(reason))?;
+            // The next turn sends all answers with one system call.
+            self.outbox.push(connection, &answer);
+            self.inbox.wake();
             return Ok(());
+        }
+        if matches!(request, Request::Interface(_) | Request::Status)
+            && identity.client_name().is_some()
+        {
+            let queries = &self.usage_of(identity).queries;
+            queries.update(|count| count + 1);
+            if queries.get() > CLIENT_QUERIES_MAX {
+                let reason = "too many requests for an interface or the status";
+                self.audit.refusal("request_refused", Some(identity), *source, reason);
+                return Err(FrameError::Malformed(reason.into()));
+            }
         }
         match &request {
             Request::Keys(change) => {
@@ -259,8 +284,11 @@ impl Clients {
         tasks.push(Task::spawn(future));
     }
 
-    /// Enforces [`CLIENT_UNREAD_BYTES_MAX`].
+    /// Renews the quota of queries, and enforces [`CLIENT_UNREAD_BYTES_MAX`].
     pub(crate) fn tick(&self) {
+        for usage in self.usage.borrow().values() {
+            usage.queries.set(0);
+        }
         let connections = self.connections.borrow();
         let mut totals = HashMap::<&str, usize>::new();
         for client in connections.values() {

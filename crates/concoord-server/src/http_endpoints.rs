@@ -35,7 +35,7 @@ type Reply = Response<Full<Bytes>>;
 
 /// Who is at the other end of an HTTP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audience {
+pub enum HttpClient {
     /// Another host, at the replica's port.
     OtherHost,
     /// A program of this host, at the replica's port. It may be a browser.
@@ -44,7 +44,7 @@ pub enum Audience {
     Monitoring,
 }
 
-impl Audience {
+impl HttpClient {
     /// Returns whether a request with this `Host` header may see metrics and reasons.
     fn sees_details(self, host: Option<&HeaderValue>) -> bool {
         match self {
@@ -67,11 +67,11 @@ fn is_address_or_localhost(host: &HeaderValue) -> bool {
 /// digest.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    audience: Audience,
+    client: HttpClient,
     status: impl Fn() -> Status,
 ) {
     let service = service_fn(|request: Request<Incoming>| {
-        let sees_details = audience.sees_details(request.headers().get(HOST));
+        let sees_details = client.sees_details(request.headers().get(HOST));
         let reply = answer(request.method(), request.uri().path(), sees_details, &status);
         async { Ok::<_, Infallible>(reply) }
     });
@@ -305,9 +305,9 @@ mod tests {
             [("127.0.0.1:1", true), ("[::1]:1", true), ("localhost", true), ("evil.example", false)]
         {
             let host = HeaderValue::from_static(host);
-            assert_eq!(Audience::SameHost.sees_details(Some(&host)), is_local);
-            assert!(!Audience::OtherHost.sees_details(Some(&host)));
-            assert!(Audience::Monitoring.sees_details(Some(&host)));
+            assert_eq!(HttpClient::SameHost.sees_details(Some(&host)), is_local);
+            assert!(!HttpClient::OtherHost.sees_details(Some(&host)));
+            assert!(HttpClient::Monitoring.sees_details(Some(&host)));
         }
     }
 

@@ -6,6 +6,7 @@
 //! Strangers must not be able to use up the connections. If there are too many, the acceptor closes
 //! the oldest stranger of the source that has the most.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +27,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 use crate::access::{AuditLog, Authenticator, Denial, ReplicaKeys, Source};
 use crate::clients::Clients;
 use crate::connection::{Connection, ReadError, Reader};
-use crate::http_endpoints::{self, Audience};
+use crate::http_endpoints::{self, HttpClient};
 use crate::peers::IncomingPeers;
 
 /// Maximum number of strangers. Each may take about 100 KiB during its TLS handshake.
@@ -192,14 +193,14 @@ impl Acceptor {
             Source::User(_) => Channel::default(),
             // All HTTP methods begin with a capital letter. TLS begins with 0x16.
             Source::Host(ip) if is_for_metrics || first.is_ascii_uppercase() => {
-                let audience = if is_for_metrics {
-                    Audience::Monitoring
+                let client = if is_for_metrics {
+                    HttpClient::Monitoring
                 } else if ip.is_loopback() || ip == self.listener.address.ip() {
-                    Audience::SameHost
+                    HttpClient::SameHost
                 } else {
-                    Audience::OtherHost
+                    HttpClient::OtherHost
                 };
-                http_endpoints::serve(stream, audience, || self.clients.status()).await;
+                http_endpoints::serve(stream, client, || self.clients.status()).await;
                 return None;
             }
             Source::Host(_) => self.keys.channel(),
@@ -265,25 +266,30 @@ fn log_panic(error: &JoinError) {
 struct Strangers {
     tasks: JoinSet<Option<Authenticated>>,
     /// The oldest task of each source comes first.
-    by_source: BTreeMap<Source, VecDeque<AbortHandle>>,
+    by_source: BTreeMap<Source, VecDeque<(Instant, AbortHandle)>>,
 }
 
 impl Strangers {
     fn add(&mut self, source: Source, task: impl Future<Output = Option<Authenticated>> + 'static) {
-        self.by_source.entry(source).or_default().push_back(self.tasks.spawn_local(task));
+        let task = (Instant::now(), self.tasks.spawn_local(task));
+        self.by_source.entry(source).or_default().push_back(task);
     }
 
     fn forget_finished(&mut self) {
         self.by_source.retain(|_, tasks| {
-            tasks.retain(|task| !task.is_finished());
+            tasks.retain(|(_, task)| !task.is_finished());
             !tasks.is_empty()
         });
     }
 
     fn evict_one(&mut self) {
         self.forget_finished();
-        let most = self.by_source.values_mut().max_by_key(|tasks| tasks.len());
-        if let Some(oldest) = most.and_then(VecDeque::pop_front) {
+        // An attacker may have an address for each connection. Then the oldest one goes.
+        let most = self
+            .by_source
+            .values_mut()
+            .max_by_key(|tasks| (tasks.len(), tasks.front().map(|(since, _)| Reverse(*since))));
+        if let Some((_, oldest)) = most.and_then(VecDeque::pop_front) {
             oldest.abort();
         }
     }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use concoord_auth::{Identity, MissingRight, Right, SessionPasswords};
-use concoord_core::call::{Access, Call, Outcome, Refusal, SessionId, SessionPassword};
+use concoord_core::call::{Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword};
 use concoord_core::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_core::protocol::{AdminResponse, Answer, Request};
 
@@ -103,11 +103,6 @@ impl Authorizer {
         if self.identity.client_name().is_none() {
             return Ok(());
         }
-        // Limit the length of the names first: a denial copies them into the audit log.
-        let Call { object, method, .. } = call;
-        if object.name.len() > NAME_BYTES_MAX || method.len() > METHOD_BYTES_MAX {
-            return Err(Denial::LongName);
-        }
         let right = match self.replica.access(call) {
             Access::Read => Right::Read,
             Access::Write => Right::Call,
@@ -115,6 +110,19 @@ impl Authorizer {
             Access::List => return Ok(self.identity.check_list()?),
             Access::Revoke => return self.check_operator(),
         };
+        self.check_right(right, &call.object, &call.method)?;
+        // The outcome of a guarded call reveals whether that lock is held.
+        match &call.guard {
+            Some(guard) => self.check_right(Right::Read, &guard.object, "acquire"),
+            None => Ok(()),
+        }
+    }
+
+    fn check_right(&self, right: Right, object: &ObjectName, method: &str) -> Result<(), Denial> {
+        // Limit the length of the names first: a denial copies them into the audit log.
+        if object.name.len() > NAME_BYTES_MAX || method.len() > METHOD_BYTES_MAX {
+            return Err(Denial::LongName);
+        }
         let class = if object.class.is_empty() { &self.default_class } else { &object.class };
         Ok(self.identity.check(right, class, &object.name, method)?)
     }

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use concoord::proxy::Counter;
 use concoord_auth::tls::server_config;
 use concoord_auth::{Channel, ClusterKey, Identity, KeyRing, Token};
-use concoord_core::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionPassword};
+use concoord_core::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionPassword};
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
 use concoord_core::objects::{lock, map};
@@ -222,6 +222,10 @@ fn leader_and_follower_allow_only_the_calls_that_the_token_names() {
             assert_eq!(found, expected, "{rights}: {class}/{name}.{method}");
         }
     }
+    let guard = Some(Box::new(Guard { object: call(lock::CLASS, "a", "").object, token: 1 }));
+    let guarded = Call { guard, ..call("", "hits", "increment") };
+    assert!(!is_allowed(leader.address, "call hits", guarded.clone()));
+    assert!(is_allowed(leader.address, "call hits; call a", guarded));
 }
 
 #[test]
@@ -365,4 +369,16 @@ fn stranger_with_many_connections_loses_only_its_own() {
     }
     assert!(!is_served(&flood[0]));
     Client::open(replica.address).increment();
+}
+
+#[test]
+fn flood_of_queries_closes_its_connection() {
+    let replica = Host::new().start(&[]);
+    let mut queries = BytesMut::new();
+    for _ in 0..4000 {
+        write_frame(&Request::Interface(String::new()), &mut queries);
+    }
+    exchange(Client::connect_as(replica.address, "client mallory").stream, &queries);
+    assert!(replica.log().contains("too many requests"));
+    assert!(Client::connect_as(replica.address, "client web").status().ready);
 }
