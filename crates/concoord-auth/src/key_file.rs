@@ -21,12 +21,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, DirBuilder, File, Metadata, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{
     DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
 };
 use std::path::{Path, PathBuf, absolute};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use nix::unistd::geteuid;
 use tempfile::{NamedTempFile, PersistError};
@@ -35,12 +37,15 @@ use zeroize::Zeroizing;
 
 use crate::credentials::contains_secret;
 use crate::identity::Identity;
-use crate::key::{ClusterKey, KeyError, KeyRing};
+use crate::key::{self, ClusterKey, KeyError, KeyRing};
 use crate::token::{self, Token, TokenError};
 use crate::user::User;
 
 /// Maximum bytes of a file. It has room for hundreds of keys, and prevents an endless read.
 const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// How long an edit waits for other edits.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const HEADER: &str = "\
 # Keys of ConCoord clusters. All are accepted. The first one is the primary key.
@@ -114,8 +119,12 @@ impl KeyStore {
         if found == self.version {
             return Ok(false);
         }
-        self.version = found;
-        *self = Self::load(&self.path)?;
+        *self = Self::load(&self.path).inspect_err(|error| {
+            // An error of the system, such as too many open files, may pass by itself.
+            if !matches!(&error.problem, Problem::Io(error) if error.raw_os_error().is_some()) {
+                self.version = found;
+            }
+        })?;
         Ok(true)
     }
 
@@ -167,7 +176,7 @@ pub(crate) fn read_token(path: &Path) -> Result<Token, KeyFileError> {
 /// # Errors
 /// If the file can't be written, or contains keys.
 pub fn write_token(path: &Path, token: &Token) -> Result<(), KeyFileError> {
-    if KeyStore::load(path).is_ok() {
+    if path.is_file() && fs::read_to_string(path).is_ok_and(|text| text.contains(key::PREFIX)) {
         return Err(Problem::HasKeys.of(path));
     }
     let text = Zeroizing::new(format!("{}\n", *token.to_text()));
@@ -252,7 +261,11 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<Zeroizing<String>>)) -> Result
     // Several replicas of a host may add a key at once. Some network file systems have no locks. The
     // edit works there, too, but one of two at the same moment may get lost.
     let lock = File::open(folder(path))?;
-    lock.lock().ok();
+    // Any user who can read the folder can lock it, so the wait has a limit.
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline {
+        sleep(Duration::from_millis(5));
+    }
     let text = match read(path, &user) {
         Err(Problem::Missing) => Zeroizing::new(HEADER.into()),
         found => found?.0,
@@ -355,11 +368,11 @@ enum Problem {
     #[error("there is no such file: name another one, or create it with `concoord key add`")]
     Missing,
     #[error(
-        "the file or its folder belongs to another user: name a file of yours, or ask that user \
+        "the file or its folder is read-only, or belongs to another user: name a file of yours, or ask that user \
          for a token (`concoord key client`)"
     )]
     Foreign,
-    #[error("other users can read the file: prevent it with `chmod 600`")]
+    #[error("other users have access to the file: prevent it with `chmod 600`")]
     Exposed,
     #[error("the file contains no key")]
     Empty,

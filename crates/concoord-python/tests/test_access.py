@@ -118,7 +118,7 @@ def test_packets_between_three_hosts_contain_no_data_and_no_secret(machine: Mach
     machine.run("ann", f"{call} put '[2, \"IN-THE-LOG\"]'", host="host3")
     assert "IN-SNAPSHOT" in machine.run("ann", f"{call} get '[1]'", host="host3")
     machine.run("ann", "concoord snapshot save backup -b 10.0.0.1", host="host2")
-    machine.run("ann", "concoord key rotate -b 10.0.0.1", host="host2")
+    machine.run("ann", "concoord key rotate -b 10.0.0.1 --key .config/concoord/keys", host="host2")
     new_key = machine.run("ann", "concoord key show", host="host3")
     assert new_key != key
     # Plain HTTP comes last. It shows that the capture works, and that it is complete.

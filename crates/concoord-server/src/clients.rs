@@ -267,13 +267,10 @@ impl Clients {
         let keys = Rc::clone(&self.keys);
         let audit = Rc::clone(&self.audit);
         self.spawn(async move {
-            let response = match keys.change(change).await {
-                Ok(done) => {
-                    audit.request("key_change", client.authorizer.identity(), client.source, &done);
-                    AdminResponse::Done(done)
-                }
-                Err(error) => AdminResponse::Refused(error.to_string()),
-            };
+            let result = keys.change(change).await.map_err(|error| error.to_string());
+            let (Ok(text) | Err(text)) = &result;
+            audit.request("key_change", client.authorizer.identity(), client.source, text);
+            let response = result.map_or_else(AdminResponse::Refused, AdminResponse::Done);
             client.connection.send(&Answer::Admin(response));
         });
     }

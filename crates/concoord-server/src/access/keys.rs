@@ -50,22 +50,25 @@ impl ReplicaKeys {
 
     /// Reads the key file again if it has changed.
     pub(crate) fn reload(&self) {
-        let reloaded = self.store.borrow_mut().reload_if_changed();
-        match reloaded {
-            Ok(true) => {
-                self.tls.replace(server_config(&self.ring()));
-                self.report();
-            }
-            Ok(false) => {}
-            Err(error) => tracing::warn!("this replica keeps its previous keys: {error}"),
+        if let Err(error) = self.try_reload() {
+            tracing::warn!("this replica keeps its previous keys: {error}");
         }
+    }
+
+    fn try_reload(&self) -> Result<(), KeyFileError> {
+        let has_changed = self.store.borrow_mut().reload_if_changed()?;
+        if has_changed {
+            self.tls.replace(server_config(&self.ring()));
+            self.report();
+        }
+        Ok(())
     }
 
     /// Persists a change of the key file and applies it. Returns a description without the secret.
     pub(crate) async fn change(&self, change: KeyChange) -> Result<String, KeyChangeError> {
         let path = self.store.borrow().path().to_owned();
         let edited = spawn_blocking(move || edit(&path, &change)).await;
-        self.reload();
+        self.try_reload()?;
         edited.expect("editing the file does not panic")
     }
 

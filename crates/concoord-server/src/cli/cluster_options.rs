@@ -35,9 +35,9 @@ impl ClusterOptions {
         }
     }
 
-    /// Returns the path of the key file.
-    pub(super) fn key_file(&self) -> Result<PathBuf, Error> {
-        Ok(self.bootstrap().parse::<Bootstrap>()?.credentials().path())
+    /// Returns where the key or token is.
+    pub(super) fn credentials(&self) -> Result<Credentials, Error> {
+        Ok(self.bootstrap().parse::<Bootstrap>()?.credentials().clone())
     }
 }
 

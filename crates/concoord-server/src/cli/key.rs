@@ -1,15 +1,15 @@
 //! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
 
 use std::io::{self, IsTerminal, Read};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use concoord::{Arguments, Client, Options as ClientOptions, status_of};
 use concoord_auth::{
-    ClusterKey, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights, Token,
-    contains_secret, write_token,
+    ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
+    Token, TokenError, write_token,
 };
 use concoord_core::protocol::{KeyChange, REVOKE, Request};
 use concoord_core::view::Member;
@@ -122,6 +122,13 @@ fn add(path: &Path) -> Result<(), Failure> {
     let key: ClusterKey = text.parse().map_err(Failure::usage)?;
     KeyStore::add(path, &key, Place::First)?;
     note(format!("key {} is now the primary key in {}", key.public().id(), path.display()));
+    for other in KeyStore::load(path)?.ring().keys().skip(1) {
+        note(format!(
+            "Warning: the file also contains key {}. Replicas that use this file let in the holders of \
+             both keys. To separate clusters, give each its own file with --key.",
+            other.public().id()
+        ));
+    }
     Ok(())
 }
 
@@ -174,8 +181,9 @@ fn last_day(text: &str) -> Result<Date, &'static str> {
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
-    if contains_secret(name) {
-        return Err(Failure::usage("give the name of the client, not its token"));
+    let identity = format!("client {name}").parse::<Identity>();
+    if !identity.is_ok_and(|identity| identity.client_name() == Some(name)) {
+        return Err(Failure::usage(TokenError::InvalidName(name.into())));
     }
     let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&cluster.bootstrap(), options)?;
@@ -187,8 +195,8 @@ fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
 
 /// Replaces the primary key. If this fails halfway, all replicas still accept the old key.
 fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
-    let path = cluster.key_file()?;
-    let old = KeyStore::load(&path)?.ring().primary().public().id();
+    let path = named_key_file(cluster)?;
+    let old = KeyStore::load(&path)?;
     let members = members(cluster)?;
     let new = ClusterKey::generate();
     // First all replicas accept the new key. Only then may any connection use it.
@@ -197,24 +205,37 @@ fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
     KeyStore::add(&path, &new, Place::First)?;
     send_to_all(&members, KeyChange::MakePrimary(new.to_text().to_string()))?;
     say(format!("key {} is now the primary key of all replicas", new.public().id()));
-    note(format!(
-        "Give your programs new tokens. Then remove the old key: concoord key remove {old}"
-    ));
+    note("Give your programs new tokens. Then remove the old keys:");
+    for key in old.ring().keys() {
+        note(format!("  concoord key remove {} -b '{}'", key.public().id(), cluster.bootstrap()));
+    }
     Ok(())
 }
 
+/// Returns the key file, if the user has named it. Other clusters may share the default file, and
+/// their other hosts would miss the change.
+fn named_key_file(cluster: &ClusterOptions) -> Result<PathBuf, Failure> {
+    match cluster.credentials()? {
+        Credentials::Named(path) => Ok(path),
+        default @ Credentials::Default => Err(Failure::usage(format!(
+            "this command breaks other clusters that use the same key file. If there are none, \
+             confirm that with --key {}",
+            default.path().display()
+        ))),
+    }
+}
+
 fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
-    let path = cluster.key_file()?;
+    let path = named_key_file(cluster)?;
     let keys = KeyStore::load(&path)?;
     if keys.ring().primary().public().id() == id {
         return Err(Failure::usage(format!(
             "{id} is the primary key: replace it first, with `concoord key rotate`"
         )));
     }
-    if id.len() != 8 || hex::decode(id).is_err() {
-        return Err(Failure::usage(
-            "the id of a key has 8 hexadecimal digits: see `concoord key list`",
-        ));
+    if keys.ring().keys().all(|key| key.public().id() != id) {
+        let text = format!("{} contains no key {id}: see `concoord key list`", path.display());
+        return Err(Failure::usage(text));
     }
     // `members` connects to each member with the primary key. If it succeeds, all of them accept
     // that key, and the old one can be removed.
@@ -229,7 +250,7 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
 fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failure> {
     // Name the key file explicitly. Otherwise the client sends no token on a Unix socket, and a
     // local replica would answer even if it lacked the key.
-    let boot = with_key(&cluster.bootstrap(), &cluster.key_file()?);
+    let boot = with_key(&cluster.bootstrap(), &cluster.credentials()?.path());
     // A replica without contact to a leader may not know all members. Wait for an election to end.
     let deadline = Instant::now() + TIMEOUT;
     let mut first = status::first(&boot, TIMEOUT)?;
@@ -249,6 +270,9 @@ fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failur
         }
         members.push((*address, boot));
     }
+    // Replicas of this host come last: they may share the operator's file, and a repeated `remove`
+    // must still find the key there. Only a local address can be bound.
+    members.sort_by_cached_key(|(address, _)| UdpSocket::bind((address.ip(), 0)).is_ok());
     Ok(members)
 }
 

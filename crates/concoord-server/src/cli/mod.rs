@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use concoord::Bootstrap;
+use concoord_auth::contains_secret;
 use tokio::runtime::LocalRuntime;
 
 use exit::{EXIT_CODES, Failure};
@@ -126,6 +127,13 @@ where
     A::Item: Into<OsString>,
 {
     let arguments = with_lower_case_command(arguments);
+    // Error messages quote arguments.
+    if arguments.iter().any(|argument| contains_secret(&argument.to_string_lossy())) {
+        note(
+            "concoord: other users can see arguments, so give keys and tokens only in files or on standard input",
+        );
+        return exit::Exit::Usage as u8;
+    }
     match Program::try_parse_from(&arguments) {
         Ok(program) => match run(program, arguments.first(), python) {
             Ok(code) => code,

@@ -123,7 +123,7 @@ fn save(options: &Save) -> Result<Json, Failure> {
         return Err(Failure::failed("the replica announced an invalid size of the backup"));
     };
 
-    let keys = KeyStore::load(&options.cluster.key_file()?).map_err(|error| {
+    let keys = KeyStore::load(&options.cluster.credentials()?.path()).map_err(|error| {
         note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
     });
     let key = keys.as_ref().ok().map(|keys| keys.ring().primary());

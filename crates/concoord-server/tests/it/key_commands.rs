@@ -168,3 +168,18 @@ fn secret_in_place_of_a_path_is_not_repeated_in_the_error() {
     assert!(matches!(&error, Error::Bootstrap(text) if !text.contains(key)), "{error}");
     assert!(!files.run(&format!("key show --key {key}")).unwrap_err().1.contains(key));
 }
+
+#[test]
+fn mistakes_that_would_leave_a_credential_valid_or_lose_a_key_are_errors() {
+    let files = Files::new();
+    files.run("key show --key a").unwrap();
+    for (line, text) in [
+        ("key remove deadbeef --key a", "contains no key deadbeef"),
+        ("key revoke web;", "a name has at most"),
+        ("key client web --key a -o a", "must not replace"),
+    ] {
+        assert!(files.run(line).unwrap_err().1.contains(text), "{line}");
+    }
+    let shared = concoord(&["key", "rotate"]).env_remove("CONCOORD_KEY_FILE").output().unwrap();
+    assert_eq!(shared.status.code(), Some(2));
+}
