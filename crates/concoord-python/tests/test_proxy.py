@@ -51,7 +51,7 @@ def bank(replica: ScriptedReplica) -> Iterator[Bank]:
 
 
 def test_proxy_for_the_name_of_a_class_is_refused() -> None:
-    with pytest.raises(TypeError, match="takes a class, not 'tencounter.TenCounter'"):
+    with pytest.raises(TypeError, match=r"takes a class, not 'tencounter.TenCounter'"):
         concoord.proxy_for("tencounter.TenCounter")  # type: ignore[arg-type]
 
 
