@@ -65,11 +65,14 @@ impl Identity {
         method: &str,
     ) -> Result<(), MissingRight> {
         match self {
-            Self::Client { name, rights, .. } if !rights.allows(right, class, object, method) => {
-                let object = quote(object);
+            Self::Client { name, rights, until, .. }
+                if !rights.allows(right, class, object, method) =>
+            {
+                let class = class.rsplit('.').next().unwrap_or(class);
+                let object = format!("{}/{}", quote(class), quote(object));
                 Err(MissingRight {
                     missing: format!("{} {object}.{}", right.name(), quote(method)),
-                    command: command(name, rights, right, &object),
+                    command: command(name, rights, *until, right, &object),
                     client: name.clone(),
                 })
             }
@@ -83,10 +86,10 @@ impl Identity {
     /// If a client lacks the right.
     pub fn check_list(&self) -> Result<(), MissingRight> {
         match self {
-            Self::Client { name, rights, .. } if !rights.allows_reading_all() => {
+            Self::Client { name, rights, until, .. } if !rights.allows_reading_all() => {
                 Err(MissingRight {
                     missing: "read *".into(),
-                    command: command(name, rights, Right::Read, "*"),
+                    command: command(name, rights, *until, Right::Read, "*"),
                     client: name.clone(),
                 })
             }
@@ -121,12 +124,14 @@ impl Identity {
 }
 
 /// Returns the command that creates a token with the same rights and one more.
-fn command(name: &str, rights: &Rights, right: Right, object: &str) -> String {
+fn command(name: &str, rights: &Rights, until: Option<Date>, right: Right, object: &str) -> String {
     let mut command = format!("concoord key client {name}");
     for (right, pattern) in rights.iter() {
         command += &format!(" --{} '{pattern}'", right.name());
     }
-    command + &format!(" --{} '{object}.*'", right.name())
+    command += &format!(" --{} '{object}.*'", right.name());
+    command.extend(until.map(|day| format!(" --expires {day}")));
+    command + " -o FILE"
 }
 
 impl fmt::Display for Identity {
@@ -254,8 +259,9 @@ mod tests {
         let refused = read(WEB).check(Right::Call, "jobs.Jobs", "eu/1", "submit").unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "client web has no right to `call eu%2F1.submit`; a new token with this right: \
-             concoord key client web --read '*' --call 'hits.*' --call 'eu%2F1.*'"
+            "client web has no right to `call Jobs/eu%2F1.submit`; a new token with this right: \
+             concoord key client web --read '*' --call 'hits.*' --call 'Jobs/eu%2F1.*' \
+             --expires 2027-06-01 -o FILE"
         );
         assert_eq!(read(WEB).check(Right::Call, "counter.Counter", "hits", "increment"), Ok(()));
         assert!(read(WEB).check(Right::Admin, "counter.Counter", "hits", "increment").is_err());

@@ -140,7 +140,7 @@ def test_proxy_has_the_rights_of_its_token_and_does_not_reveal_it(
     cluster.run("key", "client", "web", "--call", "hits.*", "-o", "token", folder=tmp_path)
     hits = Counter(f"{cluster.bootstrap}?key={tmp_path}/token", name="hits")
     hits.increment()
-    with pytest.raises(AccessDeniedError, match="client web has no right to `admin hits"):
+    with pytest.raises(AccessDeniedError, match="web has no right to `admin Counter/hits"):
         hits.__concoordinit__()
     assert hits.getvalue() == 1
     secret = (tmp_path / "token").read_bytes().strip()[-40:]

@@ -93,7 +93,11 @@ pub fn describe_denial(reason: &io::Error, credentials: &Credentials) -> String 
             )
         }
         Err(error) if error.is_missing() => {
-            format!("User {} has none in {}", User::current().name, error.path().display())
+            format!(
+                "User {} has none: {} does not exist",
+                User::current().name,
+                error.path().display()
+            )
         }
         Err(_) => return reason.to_string(),
     };

@@ -120,7 +120,9 @@ impl Authorizer {
 
     fn check_right(&self, right: Right, object: &ObjectName, method: &str) -> Result<(), Denial> {
         // Limit the length of the names first: a denial copies them into the audit log.
-        if object.name.len() > NAME_BYTES_MAX || method.len() > METHOD_BYTES_MAX {
+        if object.name.len().max(object.class.len()) > NAME_BYTES_MAX
+            || method.len() > METHOD_BYTES_MAX
+        {
             return Err(Denial::LongName);
         }
         let class = if object.class.is_empty() { &self.default_class } else { &object.class };

@@ -24,7 +24,7 @@ pub(crate) struct ReplicaKeys {
 pub(crate) enum KeyChangeError {
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error(transparent)]
+    #[error("{0}. If the file is a mounted secret, edit the secret instead")]
     File(#[from] KeyFileError),
 }
 
@@ -69,11 +69,16 @@ impl ReplicaKeys {
         let path = self.store.borrow().path().to_owned();
         let edited = spawn_blocking(move || edit(&path, &change)).await;
         self.try_reload()?;
-        edited.expect("editing the file does not panic")
+        let done = edited.expect("editing the file does not panic")?;
+        Ok(format!("{done}; all its keys: {}", self.ids().join(", ")))
+    }
+
+    fn ids(&self) -> Vec<String> {
+        self.ring().keys().map(|key| key.public().id()).collect()
     }
 
     fn report(&self) {
-        let ids: Vec<_> = self.ring().keys().map(|key| key.public().id()).collect();
+        let ids = self.ids();
         tracing::info!("keys in {}: {}", self.store.borrow().path().display(), ids.join(", "));
         self.audit.change("keys", &ids.into());
     }

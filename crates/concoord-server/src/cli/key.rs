@@ -190,6 +190,7 @@ fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
     let positional = vec![name.into(), wall_ms().into()];
     client.call(REVOKE, &Arguments { positional, keyword: Vec::new() })?;
     say(format!("all existing tokens of client {name} are revoked"));
+    note("Check the spelling of the name: the cluster keeps no list of tokens, so it can't.");
     Ok(())
 }
 
@@ -201,7 +202,12 @@ fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
     let new = ClusterKey::generate();
     // First all replicas accept the new key. Only then may any connection use it.
     KeyStore::add(&path, &new, Place::Last)?;
-    send_to_all(&members, KeyChange::Accept(new.to_text().to_string()))?;
+    if let Err(failure) = send_to_all(&members, KeyChange::Accept(new.to_text().to_string())) {
+        // Undo it. This may fail at the same replica, after those that have accepted the key.
+        drop(send_to_all(&members, KeyChange::Remove(new.public().id())));
+        KeyStore::remove(&path, &new.public().id())?;
+        return Err(failure);
+    }
     KeyStore::add(&path, &new, Place::First)?;
     send_to_all(&members, KeyChange::MakePrimary(new.to_text().to_string()))?;
     say(format!("key {} is now the primary key of all replicas", new.public().id()));
@@ -234,7 +240,10 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
         )));
     }
     if keys.ring().keys().all(|key| key.public().id() != id) {
-        let text = format!("{} contains no key {id}: see `concoord key list`", path.display());
+        let text = format!(
+            "{} contains no key {id}: see `concoord key list`, and run this on a host that has the key",
+            path.display()
+        );
         return Err(Failure::usage(text));
     }
     // `members` connects to each member with the primary key. If it succeeds, all of them accept
@@ -281,10 +290,7 @@ fn send_to_all(members: &[(SocketAddr, String)], change: KeyChange) -> Result<()
     for (address, boot) in members {
         let done =
             admin::send(boot, &request, TIMEOUT, |_| {}).map_err(|Failure { exit, message }| {
-                Failure::new(
-                    exit,
-                    format!("{address}: {message}. Fix that, and repeat this command"),
-                )
+                Failure::new(exit, format!("{address}: {message}"))
             })?;
         note(format!("{address}: {done}"));
     }

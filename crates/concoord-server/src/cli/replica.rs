@@ -183,7 +183,10 @@ pub(super) fn run(
         config.dns = Some(name_server(options, domain, address.ip())?);
     }
     // A replica with a data folder may be a member. Without -b, it remains one.
-    let is_new = config.data_dir.as_ref().is_none_or(|folder| !folder.exists());
+    let is_new = config
+        .data_dir
+        .as_ref()
+        .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
     let may_create = is_new && !options.learner && !options.witness;
     runtime()?.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
