@@ -231,6 +231,9 @@ pub(crate) struct Connection {
     unread_max: Cell<usize>,
     /// Whether the socket is full. Then the task of the connection waits until it is writable.
     is_blocked: Cell<bool>,
+    /// Whether a write has failed. Then nothing more is sent, but reading continues: a client that
+    /// exits sends `Close` last, and the write of an earlier reply may fail before that is read.
+    is_broken: Cell<bool>,
     closed: Cell<bool>,
     /// Notified when `is_blocked` or `closed` is set.
     changed: Notify,
@@ -247,6 +250,7 @@ impl Connection {
             out: RefCell::default(),
             unread_max: Cell::new(UNREAD_BYTES_MAX),
             is_blocked: Cell::new(false),
+            is_broken: Cell::new(false),
             closed: Cell::new(false),
             changed: Notify::new(),
             drain: Notify::new(),
@@ -279,7 +283,7 @@ impl Connection {
 
     /// Queues a message for the next [`Connection::flush`]. Returns whether the queue was empty.
     pub(crate) fn push<M: Serialize>(&self, message: &M) -> bool {
-        if self.closed.get() {
+        if !self.can_send() {
             return false;
         }
         let mut out = self.out.borrow_mut();
@@ -302,7 +306,7 @@ impl Connection {
     pub(crate) fn flush(&self) {
         let mut out = self.out.borrow_mut();
         let mut channel = self.channel.borrow_mut();
-        while (!out.is_empty() || channel.has_output()) && !self.closed.get() {
+        while (!out.is_empty() || channel.has_output()) && self.can_send() {
             match channel.send(&out, |bytes| self.socket.try_write(bytes)) {
                 Ok(bytes) => out.advance(bytes),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -313,7 +317,7 @@ impl Connection {
                     return;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => self.close(),
+                Err(_) => self.is_broken.set(true),
             }
         }
         self.is_blocked.set(false);
@@ -343,7 +347,11 @@ impl Connection {
             writable?;
             self.flush();
         }
-        if self.closed.get() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+        if self.can_send() { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    }
+
+    fn can_send(&self) -> bool {
+        !self.closed.get() && !self.is_broken.get()
     }
 
     /// Makes [`Connection::report_drained`] call its function when everything is written.
