@@ -70,8 +70,7 @@ fn main() -> Result<()> {
 fn save(file: &Path, figures: &Value) -> Result<()> {
     std::fs::write(file, format!("{figures:#}\n"))
         .with_context(|| format!("{}", file.display()))?;
-    println!("\nClients use Unix sockets for ConCoord and Redis, and plain TCP for other systems.");
-    println!("The replicas of ConCoord use TLS among themselves.");
+    println!("\nConCoord and Redis use Unix sockets. Other systems use TCP without TLS.");
     println!("All figures: {}", file.display());
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use concoord::transport::open_unix_socket;
 use concoord_auth::{Channel, ClusterKey, Identity, Token};
 use concoord_core::limits::HELLO_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
@@ -111,13 +112,18 @@ impl Dialer {
         let keys: Vec<ClusterKey> = self.keys.ring().keys().cloned().collect();
         for key in keys {
             let token = Token::sign(&key, &Identity::Replica).expect("this identity is valid");
-            let stream = self.connect(address).await?;
+            let (stream, channel) = match open_unix_socket(address) {
+                Ok((stream, _)) => {
+                    (TcpStream::from_std(stream)?, Channel::unix_client(Some(&token)))
+                }
+                Err(_) => (self.connect(address).await?, Channel::tls_client(&token)),
+            };
             let hello = Hello::Peer(self.replica.hello(purpose));
-            let greeted = greet(stream, Channel::tls_client(&token), &hello).await;
-            if greeted.as_ref().is_err_and(ReadError::is_wrong_key) {
-                continue;
-            }
-            let (connection, reader, welcome) = greeted?;
+            let (connection, reader, welcome) = match greet(stream, channel, &hello).await {
+                Ok((.., Welcome::Denied(_))) => continue,
+                Err(error) if error.is_wrong_key() => continue,
+                greeted => greeted?,
+            };
             let source = Source::Host(address.ip());
             self.authenticator.track(&connection, Identity::Replica, source, key.public());
             return Ok((connection, reader, welcome));

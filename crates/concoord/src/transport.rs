@@ -22,7 +22,7 @@ use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
 };
-use rustix::process::geteuid;
+use rustix::process::{Uid, geteuid};
 
 /// Maximum connections that the replica has not accepted yet.
 const BACKLOG: i32 = 1024;
@@ -48,6 +48,24 @@ pub(crate) fn connect_on_same_host(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> io::Result<(TcpStream, Channel)> {
+    let (stream, replica_uid) = open_unix_socket(address)?;
+    let token = match credentials {
+        Credentials::Named(_) => Some(credentials.token().map_err(io::Error::other)?),
+        Credentials::Default if replica_uid == geteuid() || geteuid().is_root() => None,
+        Credentials::Default => credentials.token().ok(),
+    };
+    Ok((stream, Channel::unix_client(token.as_ref())))
+}
+
+/// Connects to the Unix socket of a replica. Returns a stream that does not block, and the replica's
+/// user.
+///
+/// # Errors
+/// If there is no such socket, its user is not trusted, or `CONCOORD_FORCE_TLS` is set.
+pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
+    if std::env::var_os("CONCOORD_FORCE_TLS").is_some_and(|value| !value.is_empty()) {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     // This bind fails unless the address belongs to this host. The address may have moved to
     // another host since the replica started here.
     UdpSocket::bind((address.ip(), 0))?;
@@ -57,14 +75,9 @@ pub(crate) fn connect_on_same_host(
     if replica_uid != geteuid() && !User::current().trusts(replica_uid.as_raw()) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
-    let token = match credentials {
-        Credentials::Named(_) => Some(credentials.token().map_err(io::Error::other)?),
-        Credentials::Default if replica_uid == geteuid() || geteuid().is_root() => None,
-        Credentials::Default => credentials.token().ok(),
-    };
     // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the rest of the
     // client needs only one type.
-    Ok((socket.into(), Channel::unix_client(token.as_ref())))
+    Ok((socket.into(), replica_uid))
 }
 
 /// Returns the channel for a TCP connection to a replica.

@@ -312,7 +312,8 @@ def _folder() -> tempfile.TemporaryDirectory[str]:
 
 def _environment() -> dict[str, str]:
     path = os.pathsep.join(str(Path(each).absolute()) for each in sys.path)
-    return {**os.environ, "PYTHONPATH": path, CHECK_READONLY: "1"}
+    # The packet filter of `partition` would not affect Unix sockets.
+    return {**os.environ, "PYTHONPATH": path, CHECK_READONLY: "1", "CONCOORD_FORCE_TLS": "1"}
 
 
 def _free_host() -> str:

@@ -65,7 +65,7 @@ impl Files {
 #[test]
 fn keys_and_tokens_are_replaced_under_load_without_a_failed_call() {
     let files = Files::new();
-    let replicas = files.cluster(&Host::new());
+    let replicas = files.cluster(&Host::with(vec![("CONCOORD_FORCE_TLS".into(), "1".into())]));
     let address = replicas[0].address;
     files.run("key client web --call * --key ann -o old").unwrap();
     files.run("key client web --call * --key ann -o web").unwrap();
