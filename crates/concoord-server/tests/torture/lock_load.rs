@@ -146,11 +146,13 @@ impl LockLoad {
         }
     }
 
-    /// Checks the record and returns its figures. Panics if the record is wrong.
-    pub(crate) fn finish(&self, faults: u64) -> serde_json::Value {
+    /// Checks the record and returns its figures. Panics if the record is wrong, or if a call
+    /// failed and `may_fail` is false.
+    pub(crate) fn finish(&self, faults: u64, may_fail: bool) -> serde_json::Value {
         self.save();
         let client = self.shared.client();
         let record = self.shared.record();
+        assert!(may_fail || record.unknown == 0, "{} calls failed", record.unknown);
         assert!(record.paused > 0, "no holder was paused for longer than its session");
         for lock in 0..=PAUSED {
             let judged = check_lock(lock, &record.grants, &record.writes, &log(&client, lock));

@@ -80,6 +80,7 @@ impl Run {
         let mut cluster = Cluster::start(self.setup(short_timeouts));
         let file = self.folder.join("history");
         let bootstrap = cluster.bootstrap();
+        let may_fail = self.fault != Fault::RotateKey;
         let figures = if self.kind == Kind::Holders {
             let mut holders = LockLoad::start(bootstrap, self.seed, file);
             holders.wait_for_progress();
@@ -87,9 +88,8 @@ impl Run {
             holders.wait_for_progress();
             holders.stop();
             cluster.check_agreement();
-            holders.finish(faults)
+            holders.finish(faults, may_fail)
         } else {
-            let may_fail = self.fault != Fault::RotateKey;
             let load = Load::start(self.kind, bootstrap, self.seed, file, may_fail);
             load.wait_for_progress();
             let faults = self.inject(&mut cluster, &mut random, &|| load.check());
