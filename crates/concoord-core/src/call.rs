@@ -179,6 +179,8 @@ pub enum Access {
     List,
     /// The call revokes tokens.
     Revoke,
+    /// The call reads or replaces the code of the hosted classes.
+    Code,
 }
 
 /// How a call ended.

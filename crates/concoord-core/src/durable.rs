@@ -5,7 +5,9 @@
 //! files.
 
 use std::fmt;
+use std::sync::Arc;
 
+use crate::code::Code;
 use crate::entry::EntryText;
 use crate::view::{Change, ReplicaId, View};
 use bytes::Bytes;
@@ -161,6 +163,8 @@ pub struct SnapshotSummary {
     pub calls: u64,
     /// The time of the last entry, milliseconds since 1970.
     pub time_ms: u64,
+    /// The code of the hosted classes.
+    pub code: Arc<Code>,
 }
 
 /// A request to persist data: first the snapshot, if there is one, then the records in order.

@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, CallId, ConnectionId, Origin, SessionId};
+use crate::code::{UpgradeError, UpgradeId};
 use crate::limits::ENTRY_FULL_BYTES;
 use crate::view::ReplicaId;
 
@@ -43,6 +44,8 @@ pub enum Command {
     Cancel(CallId),
     /// Fire the timers that are due at the time of the entry.
     Wake,
+    /// Commit this upgrade, or abort it for this reason. No effect unless it is pending.
+    EndUpgrade(UpgradeId, Result<(), UpgradeError>),
 }
 
 impl Command {
@@ -57,6 +60,7 @@ impl Command {
             | Self::Skip(..)
             | Self::Checkpoint(_)
             | Self::Cancel(_)
+            | Self::EndUpgrade(..)
             | Self::Wake => 32,
         }
     }
@@ -79,6 +83,8 @@ impl fmt::Display for Command {
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
             Self::Wake => f.write_str("fire timers"),
+            Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),
+            Self::EndUpgrade(_, Err(_)) => f.write_str("abort the upgrade"),
         }
     }
 }

@@ -20,7 +20,7 @@ pub enum FatalError {
     NoVoter,
     #[error("entry {0} can't be decoded: {1}")]
     InvalidEntry(u64, postcard::Error),
-    #[error("the object can't be restored: {0}")]
+    #[error("this replica can't host the cluster's objects: {0}")]
     WorkerRestore(ExternalError),
     #[error(transparent)]
     Restore(#[from] RestoreError),

@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::call::{ConnectionId, Origin};
+use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Persist, Snapshot};
 use crate::error::{ExternalError, FatalError};
-use crate::fingerprint::Fingerprint;
 use crate::protocol::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
 use crate::snapshot::SnapshotMetadata;
 use crate::view::{ClusterId, Member, Process, ReplicaId, View};
@@ -23,8 +24,6 @@ pub struct Config {
     pub bootstrap: Vec<SocketAddr>,
     /// The backup that a new cluster starts from, if any.
     pub restore: Option<Snapshot>,
-    /// The code that hosts the objects. It must match on all replicas.
-    pub fingerprint: Fingerprint,
     /// The seed of all random numbers of this replica.
     pub seed: u64,
     /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
@@ -104,8 +103,13 @@ pub enum Event {
     /// [checkpoint](crate::entry::Command::Checkpoint). The number is that of the requested snapshot,
     /// if there was a request.
     SetsFound(u64),
-    /// The worker has restored a snapshot, or failed to.
+    /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
     Restored(Result<(), ExternalError>),
+    /// The migration for this upgrade has succeeded, or failed.
+    Prepared(UpgradeId, Result<(), ExternalError>),
+    /// The migration for a committed upgrade has failed, so the worker can't continue. The server
+    /// tries again, and reports a success with [`Event::WorkerAvailable`].
+    MigrationFailedAfterCommit(ExternalError),
     /// All data up to this [`Persist::number`] is persisted.
     Persisted(u64),
     /// The snapshot of [`Action::Save`] at this index is persisted, or the reason why it can't be.
@@ -190,7 +194,7 @@ impl fmt::Display for StopReason {
 }
 
 /// A request to the worker. [`ToWorker`](crate::protocol::ToWorker) describes the requests of the same
-/// name. The server itself handles `Skip`.
+/// name. The server itself handles `Skip` and `Code`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "see ToWorker")]
 pub enum WorkerAction {
@@ -212,6 +216,30 @@ pub enum WorkerAction {
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](crate::call::Refusal::ObjectCrashed)
     /// for it.
     Skip(u64),
+    Code(CodeAction),
+}
+
+/// A change of the code that the worker runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CodeAction {
+    /// Replace the worker by one with this code, whose objects are in their initial state. Like
+    /// [`WorkerAction::Restore`], this cancels all earlier requests except reads.
+    /// [`Event::Restored`] follows.
+    Load(Arc<Code>),
+    /// After all earlier requests, copy the objects to a second worker and migrate them there.
+    /// [`Event::Prepared`] follows.
+    Prepare(Migration),
+    /// Replace the worker by the second one, which has this code. Later requests wait until the
+    /// migration has succeeded. Unfinished snapshots may be lost.
+    Commit(Arc<Code>),
+    /// Kill the second worker, if there is one.
+    Abort,
+}
+
+impl From<CodeAction> for Action {
+    fn from(action: CodeAction) -> Self {
+        Self::Worker(WorkerAction::Code(action))
+    }
 }
 
 /// An address that the server must keep a connection to.

@@ -4,8 +4,8 @@
 //! The worker creates it after it has imported the classes (`concoord/_fingerprint.py`). It lists
 //! Python's minor version, a digest of each local file that the import loaded, and the version of
 //! each installed package. File names are relative, so replicas may keep the same code in different
-//! folders. Peers compare their fingerprints when they connect. A data folder and a backup contain
-//! the fingerprint of the replica that wrote them. Built-in objects have an empty one.
+//! folders. A replica uses a worker only if its fingerprint equals that in the replicated
+//! [`Code`](crate::code::Code). Built-in objects have an empty one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,6 +37,19 @@ impl Fingerprint {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the version or the digest of that package or file.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Returns the names of the files and packages that differ from `other`.
+    #[must_use]
+    pub fn differing<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a str> {
+        let names = self.0.keys().chain(other.0.keys());
+        names.filter(|name| self.0.get(*name) != other.0.get(*name)).map(String::as_str).collect()
     }
 
     /// Describes the files and packages that differ from `other`; `None` if all match.
@@ -76,8 +89,7 @@ pub struct CodeDifference<'a> {
 impl fmt::Display for CodeDifference<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { own, here, other, there } = self;
-        let names: BTreeSet<&String> = own.0.keys().chain(other.0.keys()).collect();
-        let mut differing = names.into_iter().filter(|name| own.0.get(*name) != other.0.get(*name));
+        let mut differing = own.differing(other).into_iter();
         let mut named = Vec::new();
         for name in differing.by_ref().take(NAMED_MAX) {
             let ours = own.version(name);

@@ -277,6 +277,14 @@ impl Health {
         self.worker.set_missing(reason, now);
     }
 
+    /// The migration for a committed upgrade has failed here. This replica must install the
+    /// migrated state of a peer, unless a retry succeeds.
+    pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError, now: Duration) {
+        if !self.worker.is_restoring() {
+            self.worker.set_unrecoverable(reason, now);
+        }
+    }
+
     /// A member reports that its worker has run all steps up to that one.
     pub(crate) const fn set_worker_progress(&mut self, of: ReplicaId, step: u64) {
         self.worker.set_peer_progress(of, step);

@@ -13,6 +13,7 @@
 
 mod base;
 pub mod call;
+pub mod code;
 pub mod durable;
 pub mod entry;
 pub mod error;
@@ -32,6 +33,7 @@ mod session;
 pub mod snapshot;
 mod snapshots;
 mod state_machine;
+mod upgrades;
 pub mod value;
 pub mod view;
 pub mod wal;

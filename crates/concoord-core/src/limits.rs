@@ -77,9 +77,16 @@ pub const WATCH_CHANGES_MAX: usize = 16_384;
 pub const WATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum bytes of a fingerprint: the names and versions of the files and packages that must match
-/// on all replicas. It is part of each hello and of each snapshot header. A worker combines the
-/// files and packages beyond this limit into one digest.
+/// on all replicas. It is part of each hello. A worker combines the files and packages beyond this
+/// limit into one digest.
 pub const FINGERPRINT_BYTES_MAX: usize = 24 << 10;
+
+/// Maximum bytes of the source files of all hosted classes. They are part of each snapshot.
+pub const SOURCE_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum bytes of the calls that wait for an upgrade. Beyond it the upgrade is aborted, so that
+/// the calls can run.
+pub const DEFERRED_BYTES_MAX: usize = UNFINISHED_BYTES_MAX;
 
 /// Maximum bytes of the name of a method.
 pub const METHOD_BYTES_MAX: usize = 256;

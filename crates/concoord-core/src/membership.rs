@@ -16,7 +16,7 @@
 //! # Joining
 //!
 //! 1. A new replica asks the replicas that it knows. They pass the request to the leader
-//!    ([`PeerMessage::Join`]).
+//!    ([`PeerMessage::Join`]). Before it asks, it loads the cluster's code: see `upgrades`.
 //! 2. The leader connects to the address in the request. If the same replica answers there, the
 //!    leader adds it as a learner. It gets a snapshot and the log, and does not count in quorums.
 //! 3. The leader notes the end of its log as a goal for the learner. If the learner reaches it
@@ -233,14 +233,16 @@ impl Membership {
             base.actions.push(Action::Contacts);
             self.propose_change(base);
         }
-        self.warn_if_unreached(address, "another replica answers there", base);
+        if !matches!(welcome, Welcome::NotYet(_)) {
+            self.warn_if_unreached(address, "another replica answers there", base);
+        }
         let was_greeted = self.contacts.greeted(address);
         if was_greeted {
             base.actions.push(Action::Contacts);
         }
         let is_joining = base.phase() == Phase::Joining;
         match welcome {
-            Welcome::Peer { member, view } => {
+            Welcome::Peer { member, view, .. } => {
                 self.record_process(&member, base);
                 // A member knows the others from its view.
                 if !is_joining {

@@ -13,26 +13,29 @@
 //! # Components
 //!
 //! ```text
-//! Requests   Membership   Snapshots   Health       decide what follows from events
-//!     └───────────┴───────────┴─────────┘
-//!                       Base                       configuration, clock, contact with members
+//! Requests  Membership  Snapshots  Health  Upgrades   decide what follows from events
+//!     └──────────┴────────┬─┴─────────┴────────┘
+//!                       Base                          configuration, clock, contact with members
 //!               ┌────────┴────────┐
-//!           Consensus          Machine             the log, and the state that it determines
+//!           Consensus          Machine                the log, and the state that it determines
 //! ```
 //!
 //! Each component owns its state, and documents its protocol: `requests` how a call passes through
 //! the replicas, `membership` the changes of the members, `snapshots` the snapshots, `health` what
-//! happens to a replica that can't keep up. Components don't see each other. This module passes the
-//! events to them. If one returns a result that concerns another, this module passes it on.
+//! happens to a replica that can't keep up, `upgrades` how the code changes. Components don't see
+//! each other. This module passes the events to them. If one returns a result that concerns
+//! another, this module passes it on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::{Access, Call, ConnectionId};
+use crate::code::{Code, UpgradeId};
 use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
-use crate::error::{FatalError, RestoreError};
-pub use crate::events::{Action, Config, Contact, Event, StopReason, WorkerAction};
+use crate::error::{ExternalError, FatalError, RestoreError};
+pub use crate::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
 use crate::health::{Health, Remedy};
 use crate::membership::{Membership, Solo};
 use crate::protocol::{
@@ -45,10 +48,11 @@ use crate::requests::{Requests, Room};
 use crate::snapshots::Snapshots;
 use crate::state_machine::Effect;
 pub use crate::state_machine::Hosting;
+use crate::upgrades::Upgrades;
 use crate::view::{Cause, Change, Member, ReplicaId, View};
 use crate::witness;
 
-/// Ticks between two checks of clients, checkpoints, witnesses and crashes.
+/// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
 const CHECK_TICKS: u64 = 20;
 
 /// A replica. The server performs its I/O and passes it the time.
@@ -58,6 +62,7 @@ pub struct Replica {
     membership: Membership,
     snapshots: Snapshots,
     health: Health,
+    upgrades: Upgrades,
 }
 
 /// Creating a replica.
@@ -70,6 +75,7 @@ impl Replica {
             membership: Membership::new(config.bootstrap.clone()),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
+            upgrades: Upgrades::default(),
             base: Base::new(config, hosting),
         }
     }
@@ -208,7 +214,13 @@ impl Replica {
             Event::SnapshotSent(id, arrived) => self.base.consensus.snapshot_sent(id, arrived),
             Event::Welcomed(address, welcome) => {
                 let is_diverged = self.health.has_diverged();
-                self.membership.handle_welcome(address, welcome, is_diverged, &mut self.base);
+                self.membership.handle_welcome(
+                    address,
+                    welcome.clone(),
+                    is_diverged,
+                    &mut self.base,
+                );
+                self.upgrades.handle_welcome(&welcome, &mut self.base);
             }
             Event::Found(addresses) => {
                 self.membership.handle_found_addresses(addresses, &mut self.base);
@@ -225,17 +237,12 @@ impl Replica {
                 self.snapshots.handle_worker_snapshot(number, result, &mut self.base);
             }
             Event::SetsFound(number) => self.snapshots.handle_sets_found(number, &mut self.base),
-            Event::Restored(Ok(())) => self.health.end_restore(),
-            Event::Restored(Err(reason)) => {
-                self.base.stop(Err(FatalError::WorkerRestore(reason)));
+            Event::Restored(result) => self.handle_restored(result),
+            Event::Prepared(id, result) => self.handle_prepared(self.base.id(), id, result),
+            Event::MigrationFailedAfterCommit(reason) => {
+                self.health.handle_failed_migration(reason, self.base.now());
             }
-            Event::Persisted(number) => {
-                let solo = self.base.consensus.persisted(number);
-                self.membership.persisted(number, &mut self.base);
-                if let Some(view) = solo {
-                    self.went_solo(view);
-                }
-            }
+            Event::Persisted(number) => self.handle_persisted(number),
             Event::Saved(index, result) => {
                 self.snapshots.handle_saved(index, result, &mut self.base);
             }
@@ -360,6 +367,7 @@ impl Replica {
                 let remedy = health.handle_ran_elsewhere(call, base);
                 self.apply_remedy(remedy);
             }
+            PeerMessage::Prepared(id, result) => self.handle_prepared(from, id, result),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
                 let epoch = (recovery_epoch, fork);
                 let remedy = health.handle_divergence_message(from, epoch, message, base);
@@ -374,7 +382,9 @@ impl Replica {
             return;
         }
         self.base.liveness.heard(id, self.base.now());
-        self.membership.peer_reached(id, &mut self.base);
+        if !self.upgrades.is_loading() {
+            self.membership.peer_reached(id, &mut self.base);
+        }
         // Commands that were forwarded on the last stream may be lost.
         if self.base.serving_leader() == Some(id) {
             self.requests.resubmit_all();
@@ -421,6 +431,34 @@ impl Replica {
         }
     }
 
+    fn handle_restored(&mut self, result: Result<(), ExternalError>) {
+        match result {
+            Ok(()) => {
+                self.health.end_restore();
+                self.upgrades.code_loaded();
+            }
+            Err(reason) => self.base.stop(Err(FatalError::WorkerRestore(reason))),
+        }
+    }
+
+    /// That replica has migrated its objects, or has failed to.
+    fn handle_prepared(&mut self, by: ReplicaId, id: UpgradeId, result: Result<(), ExternalError>) {
+        self.upgrades.record(by, id, result);
+        // A follower does not react to a peer's report. Otherwise two followers that each take the
+        // other for the leader would exchange reports for ever.
+        if by == self.base.id() || self.base.is_serving_leader() {
+            self.advance_upgrade();
+        }
+    }
+
+    fn handle_persisted(&mut self, number: u64) {
+        let solo = self.base.consensus.persisted(number);
+        self.membership.persisted(number, &mut self.base);
+        if let Some(view) = solo {
+            self.went_solo(view);
+        }
+    }
+
     /// The server asks this replica to stop. It leaves the cluster first, unless it is the only
     /// voter with objects.
     fn leave(&mut self) {
@@ -459,6 +497,7 @@ impl Replica {
                 self.bootstrap();
             }
             Phase::AwaitingGreeting { .. } | Phase::Stopped => {}
+            Phase::Joining if self.upgrades.is_loading() => {}
             Phase::Joining => {
                 let not_ready = self.not_ready();
                 self.membership.tick(not_ready, &mut self.base);
@@ -472,6 +511,7 @@ impl Replica {
             let not_ready = self.not_ready();
             self.requests.tick(not_ready, &mut self.base);
             self.snapshots.renew_checkpoint(&self.base);
+            self.advance_upgrade();
             witness::report_replicated_index(&mut self.base);
             self.base.liveness.forget_others(&self.base.machine.state.view);
             let remedy = self.health.report_crash(&mut self.base);
@@ -585,6 +625,7 @@ impl Replica {
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
         let me = self.base.id();
         let now = self.base.now();
+        let old_code = Arc::clone(self.code());
         let Self { requests, base: Base { machine, actions, .. }, .. } = self;
         let times = machine.set_times(times);
         let mut effects = EntryEffects {
@@ -607,9 +648,15 @@ impl Replica {
             machine.apply(index, command, &mut |effect| effects.handle(effect));
         }
         effects.pass_calls();
-        if effects.is_checkpoint {
+        let is_checkpoint = effects.is_checkpoint;
+        if !Arc::ptr_eq(&old_code, self.code()) {
+            self.snapshots.code_changed(&mut self.base);
+            self.disconnect_if_read_only_changed(&old_code);
+        }
+        if is_checkpoint {
             self.snapshots.apply_checkpoint((index, term), &mut self.base);
         }
+        self.upgrades.prepare(&mut self.base);
         self.rejoin_if_skipped_call_ran();
         Ok(())
     }
@@ -632,11 +679,18 @@ impl Replica {
         if snapshot.object.is_none() && snapshot.index > GENESIS {
             return Err(RestoreError::MembershipOnly);
         }
-        if let Some(object) = base.machine.restore(snapshot)? {
+        let old_code = Arc::clone(base.machine.code());
+        let object = base.machine.restore(snapshot)?;
+        if base.machine.has_worker() && *base.machine.code() != old_code {
+            base.actions.push(CodeAction::Load(Arc::clone(base.machine.code())).into());
+        }
+        if let Some(object) = object {
             base.actions.push(Action::Worker(WorkerAction::Restore(object)));
             health.begin_restore(snapshot.index, base.now());
         }
         snapshots.installed(snapshot, base);
+        self.upgrades.snapshot_installed(base);
+        self.disconnect_if_read_only_changed(&old_code);
         Ok(())
     }
 
@@ -667,6 +721,20 @@ impl Replica {
         base.actions.extend([Action::View(view), Action::Contacts]);
         let not_ready = self.not_ready();
         self.membership.check_admin_requests(not_ready, &mut self.base);
+    }
+
+    fn advance_upgrade(&mut self) {
+        if let Some(decision) = self.upgrades.report_or_decide(&mut self.base) {
+            self.requests.enqueue(decision);
+        }
+    }
+
+    /// Closes all client connections if a read-only method was removed or now writes. The clients
+    /// then resend their calls, which are authorized as writes and go through the log.
+    fn disconnect_if_read_only_changed(&mut self, old_code: &Code) {
+        if !self.code().keeps_read_only_methods(old_code) {
+            self.requests.disconnect_all(&mut self.base);
+        }
     }
 
     /// Starts to count the silence of all members and clients now.
@@ -789,13 +857,24 @@ impl Replica {
     /// member in the hello as the sender.
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
         let not_ready = self.not_ready();
-        self.membership.answer_peer_hello(hello, not_ready, &mut self.base)
+        let welcome = self.membership.answer_peer_hello(hello, not_ready, &mut self.base);
+        if matches!(welcome, Welcome::Peer { .. }) && self.upgrades.lacks_code_of(hello, &self.base)
+        {
+            return Welcome::NotYet("this replica has not loaded the cluster's code yet".into());
+        }
+        welcome
     }
 
     /// Answers the hello of a client.
     #[must_use]
     pub fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
         Requests::answer_hello(hello, &self.base, self.not_ready())
+    }
+
+    /// Returns the code of the hosted classes after the last applied entry.
+    #[must_use]
+    pub const fn code(&self) -> &Arc<Code> {
+        self.base.machine.code()
     }
 
     /// Returns the kind of access that a call needs.
@@ -871,12 +950,27 @@ impl EntryEffects<'_> {
     fn handle(&mut self, effect: Effect) {
         match effect {
             Effect::Host(call) => self.calls.push(call),
+            Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
+                let apply = WorkerAction::Apply { index, time_ms, clock_ms, calls: vec![call] };
+                self.actions.push(Action::Worker(apply));
+            }
             Effect::Skip(number) => {
                 // The call to skip may belong to this entry: the worker must get it first.
                 self.pass_calls();
                 self.actions.push(Action::Worker(WorkerAction::Skip(number)));
             }
             Effect::Checkpoint => self.is_checkpoint = true,
+            Effect::UpgradeEnded(result) => {
+                self.pass_calls();
+                let text = match &result {
+                    Ok(code) => {
+                        format!("upgraded {} at entry {}", code.classes().join(" and "), self.index)
+                    }
+                    Err(error) => format!("upgrade aborted: {error}"),
+                };
+                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.push(result.map_or(CodeAction::Abort, CodeAction::Commit).into());
+            }
             effect @ (Effect::Opened(..)
             | Effect::Replied(..)
             | Effect::Parked(..)

@@ -62,7 +62,8 @@ use crate::call::{Call, CallId, ConnectionId, ObjectName, Origin, Outcome, Refus
 use crate::entry::{Command, in_parts, pack};
 use crate::events::{Action, WorkerAction};
 use crate::limits::{
-    ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES,
+    ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
+    SESSION_IDLE_REPLY_BYTES,
 };
 use crate::object::is_callable;
 use crate::protocol::{Answer, ClientHello, PeerMessage, Request, Welcome};
@@ -687,7 +688,11 @@ impl Requests {
             Effect::Replied(call, outcome) => self.reply(call, outcome, actions),
             Effect::Parked(call) => self.park(call, actions),
             Effect::Ended(session, ending) => self.end_session(session, ending, actions),
-            Effect::Host(_) | Effect::Skip(_) | Effect::Checkpoint => {}
+            Effect::Host(_)
+            | Effect::HostDeferred(..)
+            | Effect::Skip(_)
+            | Effect::Checkpoint
+            | Effect::UpgradeEnded(_) => {}
         }
     }
 
@@ -794,7 +799,11 @@ fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     if is_meta(&call.method) {
         return None;
     }
-    if !is_callable(&call.method) || interface.method(&call.method).is_none() {
+    // This replica may not have applied the latest upgrade. So a call of an unknown method of a
+    // hosted class enters the log, and the state machine checks it.
+    let may_exist = interface.method(&call.method).is_some()
+        || machine.is_hosted(&call.object.class) && call.method.len() <= METHOD_BYTES_MAX;
+    if !is_callable(&call.method) || !may_exist {
         let class = interface.class_name().into();
         return Some(Refusal::NoSuchMethod { class, method: shorten(&call.method) });
     }

@@ -29,12 +29,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::durable::{Digest, Snapshot};
-use crate::fingerprint::Fingerprint;
 use crate::limits::SNAPSHOT_METADATA_BYTES_MAX;
 use crate::view::ClusterId;
 
 /// The version of the format.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"CCRDSNAP";
 
@@ -46,8 +45,6 @@ const PART_BYTES: usize = 1 << 20;
 pub struct SnapshotMetadata {
     /// The class of the object that the cluster was started with.
     pub class: String,
-    /// The fingerprint of the code of the hosted objects.
-    pub fingerprint: Fingerprint,
     /// The cluster, if the writer knew it.
     pub cluster: Option<ClusterId>,
     /// The recovery epoch of the cluster.
@@ -369,7 +366,6 @@ mod tests {
     fn metadata() -> SnapshotMetadata {
         SnapshotMetadata {
             class: "bank.Account".into(),
-            fingerprint: Fingerprint::default(),
             cluster: Some(ClusterId(7)),
             recovery_epoch: 2,
             written_ms: 1_800_000_000_000,
@@ -476,16 +472,15 @@ mod tests {
     #[test]
     fn later_format_is_not_reported_as_damage() {
         let mut bytes = written(&snapshot(1, None));
-        bytes[8] = 2;
-        assert!(matches!(read_back(&bytes), Err(SnapshotError::Newer(2))));
+        bytes[8] = 3;
+        assert!(matches!(read_back(&bytes), Err(SnapshotError::Newer(3))));
     }
 
-    /// Data folders and backups of users contain version 1, so its encoding must not change.
+    /// Data folders and backups of users contain version 2, so its encoding must not change.
     #[test]
-    fn encoding_of_version_1_is_stable() {
+    fn encoding_of_version_2_is_stable() {
         let metadata = SnapshotMetadata {
             class: "a.B".into(),
-            fingerprint: Fingerprint::default(),
             cluster: None,
             recovery_epoch: 0,
             written_ms: 1,
@@ -501,9 +496,9 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             hex,
-            "43435244534e4150010000000d000000de21511a\
-             03612e42000000010201050106\
-             9c0cd24b7374617465ba6f284a6f626a656374"
+            "43435244534e4150020000000c000000ff149717\
+             03612e420000010201050106\
+             fc29e0e57374617465fdce402b6f626a656374"
         );
     }
 }

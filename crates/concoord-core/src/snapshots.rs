@@ -82,6 +82,8 @@ pub(crate) struct Snapshots {
     fallback: Option<(SnapshotPosition, Snapshot)>,
     /// Since when a peer has waited for a snapshot.
     peer_waits_since: Option<Duration>,
+    /// Whether an upgrade was committed since the last capture began.
+    is_code_outdated: bool,
     witness_log: WitnessLog,
 }
 
@@ -93,6 +95,8 @@ struct Capture {
     state: CapturedState,
     /// Whether it is also for the disk of this replica.
     save: bool,
+    /// Whether it replaces snapshots with outdated code.
+    has_new_code: bool,
 }
 
 /// When a durable replica writes its state to disk.
@@ -148,6 +152,7 @@ impl Snapshots {
     pub(crate) fn discard(&mut self) {
         if let Some(capture) = self.capture.take() {
             self.schedule.is_saving &= !capture.save;
+            self.is_code_outdated |= capture.has_new_code;
         }
     }
 
@@ -205,6 +210,17 @@ impl Snapshots {
         self.discard();
     }
 
+    /// An upgrade is committed. Replaces the snapshot on disk and the fallback snapshot: a replica
+    /// that starts from one of them would need the old Python and the old packages.
+    pub(crate) fn code_changed(&mut self, base: &mut Base) {
+        // The old worker may be killed before it has written its objects.
+        if self.capture.is_some() {
+            self.discard();
+            base.consensus.abandon_snapshot();
+        }
+        self.is_code_outdated = true;
+    }
+
     /// Starts a snapshot if a peer, the disk or a client needs one. `is_valid`: this replica has
     /// the same state as the others, as far as it knows. A diverged state must not spread.
     pub(crate) fn turn(&mut self, is_valid: bool, base: &mut Base) {
@@ -229,7 +245,11 @@ impl Snapshots {
             base.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
         let has_peer_asked = base.consensus.take_snapshot_request(Audience::Replicas);
-        let is_needed = has_peer_asked || self.is_save_due(base) || !self.backups.is_empty();
+        // During an upgrade, snapshots for the disk and for backups wait. A peer still gets one,
+        // since the quorum may need that peer.
+        let is_outdated = self.is_code_outdated && !self.schedule.is_saving;
+        let is_wanted = is_outdated || self.is_save_due(base) || !self.backups.is_empty();
+        let is_needed = has_peer_asked || is_wanted && base.machine.pending_upgrade().is_none();
         if is_needed && is_valid && self.capture.is_none() {
             // With sets, all replicas must capture the state at the same index.
             if self.has_sets(base) {
@@ -248,24 +268,34 @@ impl Snapshots {
         // Before it is a member, its state is worth nothing.
         base.config().member.durable
             && base.joined_view().is_some()
-            && self.schedule.log_bytes >= self.schedule.due_bytes
+            && (self.schedule.log_bytes >= self.schedule.due_bytes || self.is_code_outdated)
             && !self.schedule.is_saving
     }
 
     /// Captures the state after the last applied entry.
     fn capture(&mut self, base: &mut Base) {
         let save = self.is_save_due(base);
-        self.schedule.is_saving |= save;
+        let has_new_code = self.capture_started(save, base);
         let position = base.consensus.begin_snapshot();
         let state = base.machine.capture();
         if base.machine.has_worker() {
             let number = base.machine.next_number();
-            self.capture = Some(Capture { number, position, state, save });
+            self.capture = Some(Capture { number, position, state, save, has_new_code });
             base.actions.push(Action::Worker(WorkerAction::Snapshot(number)));
         } else {
             // An empty object, and not none: that would be the snapshot of a witness.
-            self.finish(Capture { number: 0, position, state, save }, Bytes::new(), base);
+            self.finish(
+                Capture { number: 0, position, state, save, has_new_code },
+                Bytes::new(),
+                base,
+            );
         }
+    }
+
+    /// `save`: the capture is also for the disk. Returns [`Capture::has_new_code`].
+    fn capture_started(&mut self, save: bool, base: &Base) -> bool {
+        self.schedule.is_saving |= save;
+        (save || !base.config().member.durable) && std::mem::take(&mut self.is_code_outdated)
     }
 
     /// The worker has written its objects, or failed to.
@@ -308,7 +338,10 @@ impl Snapshots {
             self.schedule.saved(snapshot.size());
             base.actions.push(Action::Save(snapshot.clone()));
         }
-        self.send_backups(&snapshot, base);
+        // A cluster that starts from a backup must not resume an upgrade.
+        if state.state.upgrade.is_none() {
+            self.send_backups(&snapshot, base);
+        }
         self.set_fallback(Some((position.clone(), snapshot.clone())), base);
         self.offer(position, snapshot, base);
     }
@@ -346,7 +379,6 @@ impl Snapshots {
         let view = base.view();
         let metadata = SnapshotMetadata {
             class: base.machine.interface().class.clone(),
-            fingerprint: base.config().fingerprint.clone(),
             cluster: Some(view.cluster),
             recovery_epoch: view.recovery_epoch,
             written_ms: base.clock.wall_ms(),
@@ -386,7 +418,7 @@ impl Snapshots {
     pub(crate) fn propose_checkpoint(&mut self, base: &Base) -> Option<Command> {
         let now = base.now();
         let checkpoints = &mut self.checkpoints;
-        if !checkpoints.is_wanted {
+        if !checkpoints.is_wanted || base.machine.pending_upgrade().is_some() {
             return None;
         }
         // The last proposal may still be committed.
@@ -407,9 +439,9 @@ impl Snapshots {
         // A capture that is under way contains sets, too.
         let before = self.capture.take();
         let save = self.is_save_due(base) || before.is_some_and(|capture| capture.save);
-        self.schedule.is_saving |= save;
+        let has_new_code = self.capture_started(save, base);
         let state = base.machine.capture();
-        self.capture = Some(Capture { number, position, state, save });
+        self.capture = Some(Capture { number, position, state, save, has_new_code });
         base.actions.push(Action::Worker(WorkerAction::Checkpoint(number)));
     }
 

@@ -14,6 +14,7 @@ mod answer_hash;
 mod directory;
 mod native;
 mod parties;
+mod pending_upgrade;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -21,8 +22,10 @@ mod waits;
 mod watches;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::answer_hash::AnswerHash;
 use self::directory::Place;
@@ -30,6 +33,7 @@ pub(crate) use self::directory::{ObjectId, is_meta};
 use self::native::BuiltIns;
 pub(crate) use self::state::{CapturedState, State};
 use crate::call::{Call, CallId, ConnectionId, ObjectName, Outcome, Refusal, SessionId};
+use crate::code::{Code, UpgradeError};
 use crate::durable::Snapshot;
 use crate::entry::{Command, Times};
 use crate::error::RestoreError;
@@ -44,30 +48,31 @@ pub struct Hosting {
     /// The default object, if it lives in this process. A cluster is started with one such object,
     /// and calls that name no other one use it.
     pub object: Option<Box<dyn Object>>,
-    /// The classes of the worker, as it reported them after loading. Without `object`, the first
-    /// one is the class of the default object.
-    pub worker: Vec<Interface>,
-    /// Only at a witness, which hosts nothing: the class of the default object.
-    pub witness: Option<Interface>,
+    /// The code that the worker has loaded. A new cluster starts with it. A replica of an existing
+    /// cluster replaces it by the cluster's code.
+    pub code: Arc<Code>,
+    /// The class of the default object, if there is neither `object` nor `code`.
+    pub class: Option<Interface>,
 }
 
 impl Hosting {
     /// Hosts a default object in this process, and none in a worker.
     #[must_use]
     pub fn native(object: Box<dyn Object>) -> Self {
-        Self { object: Some(object), worker: Vec::new(), witness: None }
+        Self { object: Some(object), code: Arc::default(), class: None }
     }
 
     /// Hosts objects of these classes in a worker.
     #[must_use]
-    pub const fn worker(classes: Vec<Interface>) -> Self {
-        Self { object: None, worker: classes, witness: None }
+    pub fn worker(interfaces: Vec<Interface>) -> Self {
+        Self { object: None, code: Arc::new(Code { interfaces, ..Code::default() }), class: None }
     }
 
-    /// Hosts nothing: for a witness of a cluster whose default object has this class.
+    /// Hosts nothing: for a witness, or for a replica that gets the code from its cluster. The
+    /// default object has this class.
     #[must_use]
-    pub const fn nowhere(class: Interface) -> Self {
-        Self { object: None, worker: Vec::new(), witness: Some(class) }
+    pub fn without_code(class: Interface) -> Self {
+        Self { object: None, code: Arc::default(), class: Some(class) }
     }
 
     /// Returns the interface of the default object.
@@ -79,7 +84,7 @@ impl Hosting {
         if let Some(object) = &self.object {
             return object.interface();
         }
-        let class = self.worker.first().or(self.witness.as_ref());
+        let class = self.code.interfaces.first().or(self.class.as_ref());
         class.expect("a cluster has a default object")
     }
 }
@@ -91,8 +96,6 @@ const HOSTED_BYTES: usize = 256;
 pub(crate) struct Machine {
     /// The interface of the default object.
     interface: Interface,
-    /// The interfaces of the hosted classes.
-    hosted_classes: Vec<Interface>,
     built_ins: BuiltIns,
     pub(crate) state: State,
     /// Calls and other steps that the worker has not finished, by their number.
@@ -110,7 +113,7 @@ pub(crate) struct Machine {
 }
 
 /// A step of the worker: a call of a client, or a step that no client requested.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Hosted {
     index: u64,
     step: u64,
@@ -129,10 +132,14 @@ pub(crate) enum Effect {
     Ended(SessionId, Ending),
     /// The worker must run this call. The calls of one entry are sent together.
     Host(HostedCall),
+    /// The worker must run this call of an earlier entry, which has that index and these times.
+    HostDeferred(u64, Times, HostedCall),
     /// The worker must skip the call with this number.
     Skip(u64),
     /// The worker must create a checkpoint after this entry.
     Checkpoint,
+    /// The worker must switch to this code, or the upgrade was aborted.
+    UpgradeEnded(Result<Arc<Code>, UpgradeError>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,10 +154,9 @@ impl Machine {
             interface: hosting.interface().clone(),
             // The default object may have set timers when it was created. So the worker is asked
             // once.
-            worker_due: (!hosting.worker.is_empty()).then_some(0),
-            hosted_classes: hosting.worker,
+            worker_due: (!hosting.code.interfaces.is_empty()).then_some(0),
             built_ins: BuiltIns::new(hosting.object),
-            state: State::new(view),
+            state: State::new(view, hosting.code),
             hosted: BTreeMap::new(),
             hosted_bytes: 0,
             last_number: 0,
@@ -169,7 +175,7 @@ impl Machine {
         if class.is_empty() || class == self.interface.class {
             return Some(&self.interface);
         }
-        let hosted = self.hosted_classes.iter().find(|interface| interface.class == class);
+        let hosted = self.code().interfaces.iter().find(|interface| interface.class == class);
         hosted.or_else(|| objects::interface(class))
     }
 
@@ -215,8 +221,9 @@ impl Machine {
                 }
             }
             Command::Checkpoint(since) => {
-                // Several requests may be in the log. Only the first one has an effect.
-                if since == self.state.last_checkpoint {
+                // Several requests may be in the log. Only the first one has an effect. During an
+                // upgrade none has, since the hosted objects must not change.
+                if since == self.state.last_checkpoint && self.state.upgrade.is_none() {
                     self.state.last_checkpoint = index;
                     emit(Effect::Checkpoint);
                 }
@@ -230,9 +237,10 @@ impl Machine {
                     self.ran_skipped_call = true;
                 }
             }
+            Command::EndUpgrade(id, result) => self.end_upgrade(index, id, result, emit),
             Command::Wake => {
                 // The timers of built-in objects have fired in `begin`.
-                if !self.hosted_classes.is_empty() {
+                if self.has_worker() {
                     self.host_step(index, SessionId(0), WAKE, emit);
                 }
             }
@@ -277,9 +285,12 @@ impl Machine {
         self.place_of(&call.object.class).ok_or_else(|| unknown(&call.object))
     }
 
-    /// Sends a call to the worker.
+    /// Sends a call to the worker, or defers it while an upgrade is pending.
     fn host(&mut self, index: u64, call: Call, emit: &mut impl FnMut(Effect)) {
         let id = call.id();
+        if let Some(refusal) = self.missing_method(&call) {
+            return self.finish(id, &Outcome::Refused(refusal), emit);
+        }
         self.state.step += 1;
         self.notify_call(&call, emit);
         // The worker creates the object, but the log decides whether there is room for its name.
@@ -289,15 +300,27 @@ impl Machine {
         self.state.sessions.start(id.session, id.sequence);
         let bytes = call.arguments.len();
         let step = self.state.step;
-        let number = self.add_hosted(Hosted { index, step, call: id, bytes, cancels: None });
-        emit(Effect::Host(HostedCall {
-            number,
+        let hosted = Hosted { index, step, call: id, bytes, cancels: None };
+        let call = HostedCall {
             call: id,
             thread: call.thread,
             object: self.normalize(&call.object),
             method: call.method,
             arguments: call.arguments,
-        }));
+            ..HostedCall::default()
+        };
+        self.send_or_defer(hosted, call, emit);
+    }
+
+    /// Refuses a call of a method that its hosted class lacks. During an upgrade, either version
+    /// may run the call, so the worker checks the method instead.
+    fn missing_method(&self, call: &Call) -> Option<Refusal> {
+        let interface = self.interface_of(&call.object.class)?;
+        let is_known = interface.method(&call.method).is_some() || is_meta(&call.method);
+        (!is_known && self.state.upgrade.is_none()).then(|| Refusal::NoSuchMethod {
+            class: interface.class_name().into(),
+            method: call.method.clone(),
+        })
     }
 
     /// Sends the worker a step that no client requested.
@@ -332,15 +355,9 @@ impl Machine {
         // No client has session 0, so this id names the step itself.
         let own = CallId { session: SessionId(0), sequence: step };
         let cancels = (method == CANCEL).then_some(call);
-        let number = self.add_hosted(Hosted { index, step, call: own, bytes: 0, cancels });
-        emit(Effect::Host(HostedCall {
-            number,
-            call,
-            thread: 0,
-            object,
-            method: method.into(),
-            arguments: Bytes::new(),
-        }));
+        let hosted = Hosted { index, step, call: own, bytes: 0, cancels };
+        let call = HostedCall { call, object, method: method.into(), ..HostedCall::default() };
+        self.send_or_defer(hosted, call, emit);
     }
 
     fn add_hosted(&mut self, hosted: Hosted) -> u64 {
@@ -439,7 +456,8 @@ impl Machine {
 
     /// Returns the log time at which the next timer fires.
     pub(crate) fn due(&self) -> Option<u64> {
-        self.state.waits.next().into_iter().chain(self.worker_due).min()
+        let worker_due = self.worker_due.filter(|_| self.state.upgrade.is_none());
+        self.state.waits.next().into_iter().chain(worker_due).min()
     }
 
     /// Returns the call with that number in the worker.
@@ -449,7 +467,7 @@ impl Machine {
 
     /// Returns how a call ended here.
     pub(crate) fn call_status(&self, call: CallId) -> CallStatus {
-        if self.hosted.values().any(|hosted| hosted.call == call) {
+        if self.unfinished_steps().any(|hosted| hosted.call == call) {
             return CallStatus::Unknown;
         }
         if call.session.0 == 0 {
@@ -467,7 +485,7 @@ impl Machine {
     /// Returns the last step up to which the worker has run all steps. All replicas count steps
     /// alike.
     pub(crate) fn last_run(&self) -> u64 {
-        self.hosted.first_key_value().map_or(self.state.step, |(_, hosted)| hosted.step - 1)
+        self.unfinished_steps().next().map_or(self.state.step, |hosted| hosted.step - 1)
     }
 
     /// Whether this replica has run a call that the others skip.
@@ -477,7 +495,7 @@ impl Machine {
 
     /// Whether this replica has a worker with hosted objects.
     pub(crate) fn has_worker(&self) -> bool {
-        !self.hosted_classes.is_empty()
+        !self.code().interfaces.is_empty()
     }
 
     /// Copies the present state, without the hosted objects.
@@ -491,11 +509,16 @@ impl Machine {
         if !state.view.is_valid() {
             return Err(RestoreError::ImpossibleView);
         }
+        let first_class = state.code.interfaces.first().map(|interface| &interface.class);
+        if !self.built_ins.has_default() && first_class != Some(&self.interface.class) {
+            return Err(RestoreError::OtherDefaultObject);
+        }
         self.built_ins
             .restore(built_ins, |id| state.directory.name(id).map(|name| name.class.as_str()))?;
         // The snapshot replaces the effects of unfinished calls.
         self.hosted.clear();
         self.hosted_bytes = 0;
+        self.set_code(Arc::clone(&state.code));
         // The hosted objects may have timers. The worker reports them with its next answer.
         self.worker_due = self.has_worker().then_some(state.clock_ms);
         self.state = state;
@@ -532,6 +555,7 @@ impl Machine {
             let outcome = Outcome::Refused(Refusal::SessionExpired);
             return emit(Effect::Replied(call, outcome));
         }
+        self.cancel_upgrade_if(index, |upgrade| upgrade == call, emit);
         if self.state.waits.is_parked(call) {
             self.unpark(index, call, emit);
             self.finish_parked(call, Outcome::Refused(Refusal::Cancelled), emit);
@@ -565,6 +589,7 @@ impl Machine {
         for object in unwatched {
             self.delete_if_initial(object);
         }
+        self.cancel_upgrade_if(index, |upgrade| upgrade.session == session, emit);
         if self.has_worker() {
             self.host_step(index, session, LOST, emit);
         }

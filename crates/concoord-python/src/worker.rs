@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use concoord_core::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_core::code::{Code, Sources};
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::RESULT_BYTES_MAX;
 use concoord_core::object::CREATE;
@@ -169,7 +170,7 @@ impl<'py> Service<'py> {
     fn serve(&mut self, message: ToWorker) -> PyResult<()> {
         let py = self.host.py();
         let answer = match message {
-            ToWorker::Load { classes } => match self.load(classes) {
+            ToWorker::Load { classes, sources } => match self.load(classes, sources) {
                 Ok(answer) => answer,
                 Err(error) => FromWorker::NotLoaded(message_of(py, &error)),
             },
@@ -213,28 +214,43 @@ impl<'py> Service<'py> {
                     }
                 }
             }
-            ToWorker::Restore => {
-                let pipe = self.pipe()?;
-                let restored = self.host.call_method1("restore", (pipe.as_raw_fd(),));
-                FromWorker::Restored(
-                    restored.map(drop).map_err(|error| message_of(py, &error).into()),
-                )
+            ToWorker::Restore => self.restore(None)?,
+            ToWorker::Migrate { id, time_ms, clock_ms } => {
+                self.restore(Some((id.0, time_ms, clock_ms)))?
             }
         };
         write_frame(&answer, &mut self.outgoing);
         Ok(())
     }
 
-    fn load(&mut self, classes: Vec<String>) -> PyResult<FromWorker> {
-        let loaded = self.host.call_method1("load", (&classes,))?;
+    fn load(&mut self, classes: Vec<String>, sources: Option<Sources>) -> PyResult<FromWorker> {
+        let sources: Option<BTreeMap<_, _>> = sources
+            .as_ref()
+            .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
+        let loaded = self.host.call_method1("load", (&classes, sources))?;
         self.class = classes.into_iter().next().unwrap_or_default();
         self.passes_commands = self.host.getattr("passes_commands")?.is_truthy()?;
-        let (interfaces, code) =
-            loaded.extract::<(Vec<InterfaceTuple>, BTreeMap<String, String>)>()?;
+        let (interfaces, code, sources): (Vec<InterfaceTuple>, _, BTreeMap<String, Vec<u8>>) =
+            loaded.extract()?;
         let fingerprint = Fingerprint::new(code)
             .ok_or_else(|| PyValueError::new_err("the list of imported files is too long"))?;
         let interfaces = interfaces.into_iter().map(interface::from_python);
-        Ok(FromWorker::Loaded { interfaces: interfaces.collect::<PyResult<_>>()?, fingerprint })
+        Ok(FromWorker::Loaded(Code {
+            interfaces: interfaces.collect::<PyResult<_>>()?,
+            fingerprint,
+            sources: sources.into_iter().map(|(path, text)| (path, text.into())).collect(),
+        }))
+    }
+
+    /// Restores the state in the pipe. `migration` contains the id and the times of an upgrade.
+    fn restore(&mut self, migration: Option<(u64, u64, u64)>) -> PyResult<FromWorker> {
+        let pipe = self.pipe()?;
+        let restored = match migration {
+            Some(migration) => self.host.call_method1("migrate", (pipe.as_raw_fd(), migration)),
+            None => self.host.call_method1("restore", (pipe.as_raw_fd(),)),
+        };
+        let py = self.host.py();
+        Ok(FromWorker::Restored(restored.map(drop).map_err(|error| message_of(py, &error).into())))
     }
 
     /// Returns the pipe that came with the current message.
@@ -368,12 +384,12 @@ impl<'py> Service<'py> {
     }
 
     fn read(&self, call: &HostedCall) -> PyResult<StepProgress> {
-        let outcome = match self.methods("methods_for_read", &call.object) {
-            Ok(methods) => match methods.get_item(&call.method)? {
-                Some(method) => run(&method, &call.arguments)
-                    .unwrap_or_else(|error| raise(self.host.py(), &error)),
-                None => self.no_method(call.method.clone()),
-            },
+        let ObjectName { class, name } = &call.object;
+        let outcome = match self.host.call_method1("method_for_read", (class, name, &call.method)) {
+            Ok(method) if method.is_none() => self.no_method(call.method.clone()),
+            Ok(method) => {
+                run(&method, &call.arguments).unwrap_or_else(|error| raise(self.host.py(), &error))
+            }
             Err(error) => raise(self.host.py(), &error),
         };
         Ok(StepProgress::Ended(call.number, outcome))

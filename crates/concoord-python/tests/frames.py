@@ -65,7 +65,7 @@ def arguments(args=(), kwargs=None) -> bytes:
 
 
 def load(*names: str) -> bytes:
-    return frame(varint(0) + varint(len(names)) + b"".join(map(text, names)))
+    return frame(varint(0) + varint(len(names)) + b"".join(map(text, names)) + varint(0))
 
 
 class CallInfo(NamedTuple):
@@ -229,7 +229,7 @@ class Reader:
         if kind == 0:
             interface = lambda: (self.text(), self.text(), self.list(self.method))  # noqa: E731
             part = lambda: (self.text(), self.text())  # noqa: E731
-            return ("loaded", self.list(interface), dict(self.list(part)))
+            return ("loaded", self.list(interface), dict(self.list(part)), dict(self.list(part)))
         if kind == 1:
             return ("not loaded", self.text())
         if kind == 2:

@@ -5,9 +5,6 @@ from __future__ import annotations
 import compileall
 import os
 import signal
-import subprocess
-import sys
-import time
 import zipfile
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,10 +12,8 @@ from typing import TYPE_CHECKING
 from frames import WorkerProcess
 
 import concoord
-from concoord.testing import Cluster
 
 if TYPE_CHECKING:
-    import pytest
     from cluster import Cluster as Processes
 
 SHOP = """
@@ -100,81 +95,50 @@ def test_long_fingerprint_is_bounded_and_still_detects_differences(tmp_path: Pat
     assert [name for name in one if one[name] != other[name]] == ["other files and packages"]
 
 
-def refused(bootstrap: str, folder: Path) -> str:
-    """Start a replica with the code in a folder. Return the line that says why it is refused."""
-    command = [sys.executable, "-m", "concoord", "replica", "-o", "shop.store.Shop"]
-    replica = subprocess.Popen(
-        [*command, "-a", "127.0.0.1", "-b", bootstrap],
-        cwd=folder,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        return next(line for line in replica.stderr if "must run the same code" in line)
-    finally:
-        replica.kill()
-        replica.communicate()
-
-
-def test_refusal_names_the_file_or_package_and_both_versions(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.syspath_prepend(make_shop(tmp_path / "one"))
-    with Cluster(1, "shop.store.Shop") as cluster:
-        (replica,) = cluster.replicas
-        line = refused(replica.address, make_shop(tmp_path / "package", price="1.1"))
-        assert "pricing: 1.1 on 127.0.0.1:" in line
-        assert f", 1.0 on {replica.address}" in line
-        # The other replica logs the same.
-        assert "pricing: 1.1 on 127.0.0.1:" in replica.log
-
-        line = refused(replica.address, make_shop(tmp_path / "file", limit=2))
-        rules = code(tmp_path / "file", "shop.store.Shop")["shop/rules.py"]
-        assert f"shop/rules.py: {rules} on 127.0.0.1:" in line
-        assert "pricing" not in line
-
-
-def test_replicas_with_the_same_code_in_different_folders_join(
+def test_replica_with_another_package_version_does_not_join(
     cluster: Processes, tmp_path: Path
 ) -> None:
-    for name in ["one", "two", "three"]:
-        cluster.start("shop.store.Shop", folder=make_shop(tmp_path / name))
-    with concoord.connect(cluster.addresses[2]) as shop:
-        assert shop.limit() == 2
+    cluster.start("shop.store.Shop", folder=make_shop(tmp_path / "one"))
+    other = make_shop(tmp_path / "two", price="1.1")
+    done = cluster.run("replica", "-a", cluster.host, "-b", cluster.bootstrap, folder=other)
+    assert done.returncode == 1
+    assert "pricing: 1.0 needed, 1.1 found" in done.stderr
+    assert "joined" not in done.stderr
+    assert len(cluster.status(0)["members"]) == 1
 
 
-def test_data_folder_of_other_code_is_refused_and_the_file_is_named(
-    cluster: Processes, tmp_path: Path
-) -> None:
-    folder = make_shop(tmp_path / "shop")
-    cluster.start("shop.store.Shop", 1, "-w", "--data-dir", "data", folder=folder)
-    with concoord.connect(cluster.bootstrap) as shop:
-        assert shop.limit() == 2
-    cluster.kill(0)
-    (folder / "shop" / "rules.py").write_text("LIMIT = 7\n")
-    address, port = cluster.addresses[0].split(":")
-    start = ["replica", "-o", "shop.store.Shop", "-w", "--data-dir", "data"]
-    done = cluster.run(*start, "-a", address, "-p", port, folder=folder)
-    assert done.returncode == 10
-    assert "shop/rules.py: sha256 " in done.stderr
-    assert " when it was written, sha256 " in done.stderr
-
-
-def test_file_edited_while_a_replica_runs_is_reported_until_restored(
-    cluster: Processes, tmp_path: Path
-) -> None:
+def test_new_worker_ignores_edited_files(cluster: Processes, tmp_path: Path) -> None:
     folder = make_shop(tmp_path / "shop")
     cluster.start("shop.store.Shop", folder=folder)
-    rules, replica = folder / "shop" / "rules.py", cluster.replicas[0].pid
-    before = rules.read_text()
+    (folder / "shop" / "rules.py").write_text("LIMIT = 70\n")
+    replica = cluster.replicas[0].pid
+    (worker,) = Path(f"/proc/{replica}/task/{replica}/children").read_text().split()
+    os.kill(int(worker), signal.SIGKILL)
     with concoord.connect(cluster.bootstrap) as shop:
-        rules.write_text("LIMIT = 70\n")
-        assert shop.limit() == 2, "the worker still runs the old code"
-        (worker,) = Path(f"/proc/{replica}/task/{replica}/children").read_text().split()
-        os.kill(int(worker), signal.SIGKILL)
-        ends = time.monotonic() + 30
-        status = ["status", "--json", "-b", cluster.bootstrap]
-        while "shop/rules.py: sha256 " not in cluster.run(*status, folder=folder).stdout:
-            assert time.monotonic() < ends
-        rules.write_text(before)
         assert shop.limit() == 2
+
+
+def test_sources_are_the_local_files_that_imports_can_reach(tmp_path: Path) -> None:
+    make_shop(tmp_path)
+    (tmp_path / "shop" / "rules.py").write_text("def later():\n    from . import lazy\n")
+    for name in ["lazy", "unused"]:
+        (tmp_path / "shop" / f"{name}.py").write_text("import json\n")
+    with WorkerProcess("shop.store.Shop", folder=tmp_path) as worker:
+        names = ["__init__", "lazy", "rules", "store"]
+        assert list(worker.loaded[3]) == [f"shop/{name}.py" for name in names]
+
+
+def test_too_large_sources_are_refused(tmp_path: Path) -> None:
+    (make_shop(tmp_path) / "shop" / "rules.py").write_text("#" * 2**20)
+    with WorkerProcess("shop.store.Shop", folder=tmp_path) as worker:
+        assert "install large modules, such as shop/rules.py" in worker.loaded[1]
+
+
+def test_folder_with_the_name_of_a_module_is_not_collected(tmp_path: Path) -> None:
+    """In a shared folder, another user could have created it."""
+    (tmp_path / "main.py").write_text("from helper import f\nclass Main: pass\n")
+    (tmp_path / "helper.py").write_text("f = 1\n")
+    (tmp_path / "helper").mkdir()
+    (tmp_path / "helper" / "f.py").write_text("")
+    with WorkerProcess("main.Main", folder=tmp_path) as worker:
+        assert list(worker.loaded[3]) == ["helper.py", "main.py"]

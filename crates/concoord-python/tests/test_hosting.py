@@ -119,7 +119,7 @@ def test_sets_have_the_same_order_on_old_and_joining_replicas(cluster: Cluster) 
             cluster.kill(turn)
 
 
-def test_backup_restores_only_a_cluster_with_the_same_class_and_code(
+def test_backup_restores_only_a_cluster_with_the_same_class(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     (tmp_path / "tens.py").write_text(TENS)
@@ -140,10 +140,6 @@ def test_backup_restores_only_a_cluster_with_the_same_class_and_code(
         assert c.getvalue() == 27
     options = ["-a", "127.0.0.1"]
     restore = ["snapshot", "restore", "backup", *options]
-    (tmp_path / "tens.py").write_text(TENS + "\n# another source\n")
-    other = cluster.run(*restore, "-o", "tens.TenCounter", folder=tmp_path)
-    assert other.returncode == 1
-    assert "other code wrote this backup" in other.stderr
     wrong = cluster.run(*restore, "-o", COUNTER, folder=tmp_path)
     assert wrong.returncode == 1
     assert "the backup is of tens.TenCounter" in wrong.stderr

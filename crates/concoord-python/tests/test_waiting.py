@@ -35,7 +35,7 @@ def by(session: int, method: str, *args: object, sequence: int = 0, **of: str):
 
 
 def test_interface_does_not_contain_the_command_parameter(locks: WorkerProcess) -> None:
-    _, [(_, _, methods), _], _ = locks.loaded
+    _, [(_, _, methods), _], *_ = locks.loaded
     parameters = {method[0]: [each[0] for each in method[2]] for method in methods}
     assert parameters["acquire"] == ["which"]
     assert parameters["meet"] == []

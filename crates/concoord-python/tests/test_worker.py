@@ -15,7 +15,7 @@ from concoord.exception import NonDeterministicError, RemoteError
 
 
 def test_worker_returns_the_interface_of_the_class(worker: WorkerProcess) -> None:
-    kind, [(name, doc, methods)], code = worker.loaded
+    kind, [(name, doc, methods)], code, _ = worker.loaded
     assert (kind, name) == ("loaded", "tencounter.TenCounter")
     assert doc == "Counts in tens.\n\nThe tutorial describes a similar class."
     assert list(code) == ["Python", "tencounter.py"]

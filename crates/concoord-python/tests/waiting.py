@@ -74,6 +74,7 @@ class Locks:
     def __concoord_lost__(self, session):
         self.lost.append(session)
 
+    @readonly
     def who_was_lost(self):
         return self.lost
 
@@ -132,6 +133,7 @@ class Timed:
     def stop(self, number):
         return cancel_later(number)
 
+    @readonly
     def count(self):
         return self.ticks
 
@@ -226,6 +228,7 @@ class WithoutCommand:
     def record(self, what):
         self.recorded.append(what)
 
+    @readonly
     def all(self):
         return self.recorded
 
@@ -278,5 +281,6 @@ class FailingInit:
     def record(self):
         self.recorded += 1
 
+    @readonly
     def count(self):
         return self.recorded

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concoord_core::durable::{Persist, Record, RecordKind};
-use concoord_core::fingerprint::Fingerprint;
 use concoord_server::storage::{FolderOwner, Storage, StorageEvent};
 use rustix::fs::OFlags;
 use tokio::runtime::Builder;
@@ -92,7 +91,6 @@ fn through_the_log(folder: &Path) -> Method {
     let owner = FolderOwner {
         class: "a.B".into(),
         address: ([127, 0, 0, 1], 14000).into(),
-        fingerprint: Fingerprint::default(),
         witness: false,
     };
     let (mut storage, _) = Storage::open(folder, owner).unwrap();

@@ -245,7 +245,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Records calls that reset an object or revoke tokens.
+    /// Records calls that reset an object, revoke tokens, or read or replace the code.
     fn audit_call(&self, identity: &Identity, source: Source, call: &Call) {
         match self.replica.access(call) {
             Access::Reset => {
@@ -258,6 +258,7 @@ impl Clients {
                     self.audit.request("revoke", identity, source, name);
                 }
             }
+            Access::Code => self.audit.request("code", identity, source, &call.method),
             Access::Read | Access::Write | Access::List => {}
         }
     }

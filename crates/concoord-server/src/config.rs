@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::Bootstrap;
@@ -78,8 +78,8 @@ pub struct ReplicaConfig {
 pub struct ObjectSpec {
     /// The class of the first object.
     pub class: String,
-    /// The worker, which hosts the classes that are not built-in.
-    pub worker: Option<WorkerSpec>,
+    /// The worker, which hosts the classes that are not built-in. It runs only if there are any.
+    pub worker: WorkerSpec,
     /// Whether the replica is a witness, which has no objects.
     pub witness: bool,
 }
@@ -95,19 +95,19 @@ impl ObjectSpec {
         let class = classes.first().expect("a cluster needs a first object").clone();
         let hosted: Vec<String> =
             classes.iter().filter(|class| objects::built_in(class).is_none()).cloned().collect();
-        // A worker takes memory and time to start, so there is none without a class for it.
-        let worker = (!hosted.is_empty()).then(|| worker(hosted));
-        Self { class, worker, witness: false }
+        Self { class, worker: worker(hosted), witness: false }
     }
 }
 
 /// How to start the worker.
 #[derive(Clone, Debug)]
 pub struct WorkerSpec {
-    /// The hosted classes, each as `module.Class`.
+    /// The classes to load from the files of this host, each as `module.Class`. A replica of an
+    /// existing cluster needs none: it runs the cluster's code.
     pub classes: Vec<String>,
-    /// The program and its arguments. Its standard input is a socket to the replica.
-    pub command: Vec<OsString>,
+    /// For each Python: the program and its arguments. Its standard input is a socket to the
+    /// replica. The replica uses the first one that has the versions which the code needs.
+    pub commands: Vec<Vec<OsString>>,
     /// How long loading the classes or restoring a state may take.
     pub load_timeout: Duration,
     /// How long a call may take before the worker is killed.
@@ -121,22 +121,17 @@ impl WorkerSpec {
         4 * self.apply_timeout
     }
 
-    /// The worker for Python classes, with that interpreter.
+    /// The worker for Python classes, with these interpreters.
     #[must_use]
-    pub fn python(python: &Path, classes: Vec<String>) -> Self {
-        let mut command = vec![python.into()];
-        command.extend(crate::python_process::arguments("concoord._worker"));
+    pub fn python(pythons: &[PathBuf], classes: Vec<String>) -> Self {
+        let arguments = crate::python_process::arguments("concoord._worker");
+        let commands = pythons.iter().map(|python| [&[python.into()], &arguments[..]].concat());
         Self {
             classes,
-            command,
+            commands: commands.collect(),
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),
         }
-    }
-
-    /// The names of the classes, for messages.
-    pub(crate) fn name(&self) -> String {
-        self.classes.join(" and ")
     }
 }
 
@@ -200,8 +195,8 @@ impl ReplicaConfig {
         }
         at_least("session_timeout", self.session_timeout, 2 * TICK)?;
         at_least("dead_timeout", self.dead_timeout, 2 * ELECTION_TIMEOUT)?;
-        let Some(worker) = &self.object.worker else { return Ok(()) };
-        if worker.command.is_empty() {
+        let worker = &self.object.worker;
+        if worker.commands.is_empty() || worker.commands.iter().any(Vec::is_empty) {
             return refuse("the command of the worker is empty: name the program to run");
         }
         at_least("apply_timeout", worker.apply_timeout, Duration::from_millis(1))?;
@@ -222,7 +217,7 @@ mod tests {
 
     fn config() -> ReplicaConfig {
         let object = ObjectSpec::of(&["counter.Counter".into()], |classes| {
-            WorkerSpec::python(Path::new("python3"), classes)
+            WorkerSpec::python(&["python3".into()], classes)
         });
         ReplicaConfig::new(([127, 0, 0, 1], 14000).into(), object)
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use concoord::transport::open_unix_socket;
 use concoord_auth::{Channel, ClusterKey, Identity, Token};
-use concoord_core::limits::HELLO_BYTES_MAX;
+use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::access::{Authenticator, ReplicaKeys, Source};
-use crate::connection::{Connection, ReadError, Reader};
+use crate::connection::{Connection, FrameBudget, ReadError, Reader};
 use crate::replica_handle::ReplicaHandle;
 
 /// Pause before a connection that broke or failed is tried again.
@@ -67,7 +67,9 @@ pub(crate) async fn greet(
     connection.push_bytes(&PREAMBLE);
     connection.push(hello);
     connection.drained().await?;
-    let welcome = read_message(&reader.frame(HELLO_BYTES_MAX).await?)?;
+    // The welcome for a new replica contains the cluster's code.
+    reader.accept_large_frames(&FrameBudget::new(FRAME_BYTES_MAX));
+    let welcome = read_message(&reader.frame(FRAME_BYTES_MAX).await?)?;
     Ok((connection, reader, welcome))
 }
 

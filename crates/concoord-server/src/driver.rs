@@ -9,14 +9,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_auth::KeyFileError;
+use concoord_core::code::Code;
 use concoord_core::durable::{Recovered, Snapshot};
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::object::Interface;
-use concoord_core::objects;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::snapshot::SnapshotMetadata;
 use concoord_core::view::{Member, ReplicaId, Role, View};
@@ -26,24 +25,24 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
-use crate::access::{AuditLog, Authenticator, ReplicaKeys};
+use crate::access::AuditLog;
 use crate::clients::Clients;
 use crate::config::{
-    ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ObjectSpec, ReplicaConfig,
-    TICK, WorkerSpec,
+    ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
 };
 use crate::date::wall_ms;
-use crate::dialer::Dialer;
 use crate::dns_publishers::DnsPublishers;
+use crate::endpoint::Endpoint;
 use crate::fail_point::{before_action, maybe_abort};
 use crate::inbox::Inbox;
-use crate::listener::{Acceptor, Listener};
+use crate::local_code;
 use crate::peers::Peers;
 use crate::process_watch::{ProcessWatch, own_process};
 use crate::replica_handle::ReplicaHandle;
-use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent};
+use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class};
 use crate::task::Task;
-use crate::worker::{LoadError, Worker};
+use crate::worker::LoadError;
+use crate::worker_switch::WorkerSwitch;
 
 /// How often the driver yields before a turn at most. It yields again only if that has brought at
 /// least [`MANY_EVENTS`].
@@ -133,78 +132,22 @@ pub async fn run(
     }
 }
 
-/// The sockets, keys and DNS records of a replica. They outlive its incarnations.
-struct Endpoint {
-    listener: Rc<Listener>,
-    keys: Rc<ReplicaKeys>,
-    audit: Rc<AuditLog>,
-    dns: Rc<DnsPublishers>,
-}
-
-impl Endpoint {
-    fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
-        let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
-        let listener = Rc::new(Listener::new(tcp, metrics, config.advertise)?);
-        let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise)?);
-        let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
-        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })
-    }
-
-    /// Connects an incarnation to the network. The task accepts connections.
-    fn attach(
-        &self,
-        replica: &ReplicaHandle,
-        inbox: &Inbox,
-    ) -> io::Result<(Rc<Clients>, Peers, Task)> {
-        let Self { listener, keys, audit, dns } = self;
-        let authenticator =
-            Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
-        let first_id = random()? >> 1;
-        let clients = Rc::new(Clients::new(
-            first_id,
-            replica.clone(),
-            inbox.clone(),
-            dns.clone(),
-            keys.clone(),
-            audit.clone(),
-        ));
-        let source = listener.local_addr()?.ip();
-        let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
-        let peers = Peers::new(dialer, replica.clone(), inbox.clone());
-        let acceptor = Rc::new(Acceptor {
-            listener: listener.clone(),
-            keys: keys.clone(),
-            authenticator,
-            audit: audit.clone(),
-            clients: clients.clone(),
-            peers: peers.incoming(),
-        });
-        Ok((clients, peers, Task::spawn(acceptor.run())))
-    }
-}
-
 /// The data folder of a durable replica. It outlives the incarnations of the replica.
 #[derive(Default)]
 struct Disk(Option<Storage>);
 
 impl Disk {
     /// Opens the data folder at the first start. Returns the persisted state, if there is any.
-    fn open(
-        &mut self,
-        config: &ReplicaConfig,
-        hosting: &Hosting,
-        fingerprint: &Fingerprint,
-    ) -> Result<Option<Recovered>, RunError> {
+    fn open(&mut self, config: &ReplicaConfig) -> Result<Option<Recovered>, RunError> {
         let Some(folder) = &config.data_dir else { return Ok(None) };
         if self.0.is_some() {
             // An earlier incarnation opened the folder and has discarded its state.
             return Ok(None);
         }
         let owner = FolderOwner {
-            class: hosting.interface().class.clone(),
+            class: config.object.class.clone(),
             address: config.advertise,
-            fingerprint: fingerprint.clone(),
-            witness: hosting.witness.is_some(),
+            witness: config.object.witness,
         };
         let (storage, recovered) = Storage::open(folder, owner)?;
         self.0 = Some(storage);
@@ -273,7 +216,9 @@ struct Driver {
     clients: Rc<Clients>,
     peers: Peers,
     processes: ProcessWatch,
-    worker: Option<Worker>,
+    workers: WorkerSwitch,
+    /// The code in the files of this host.
+    local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
     started: Instant,
@@ -287,18 +232,24 @@ impl Driver {
         config: &ReplicaConfig,
         disk: &mut Disk,
         mut bootstrap: Vec<SocketAddr>,
-        restore: Option<(SnapshotMetadata, Snapshot)>,
+        backup: Option<(SnapshotMetadata, Snapshot)>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
         // The tasks that start here post events, which the first turn handles.
         let inbox = Inbox::default();
-        let (hosting, fingerprint, worker) = load(&config.object, &inbox).await?;
-        let restore = restore
-            .map(|backup| check_backup(backup, hosting.interface(), &fingerprint))
-            .transpose()?;
+        let has_cluster = !bootstrap.is_empty()
+            || config.join_names.is_some()
+            || config.data_dir.as_deref().and_then(stored_class).is_some();
+        let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
+        let local_code = Arc::clone(&hosting.code);
+        let mut restore = None;
+        if let Some(backup) = backup {
+            let migrated = local_code::migrate_backup(backup, &config.object, &local_code).await;
+            restore = Some(migrated.map_err(|error| RunError::Stopped(error.to_string()))?);
+        }
 
         let is_first = disk.0.is_none();
-        let recovered = disk.open(config, &hosting, &fingerprint)?;
+        let recovered = disk.open(config)?;
         if recovered.is_some() && restore.is_some() {
             return Err(RunError::Stopped(
                 "the data folder holds a replica already: name an empty one with --data-dir, or \
@@ -314,11 +265,11 @@ impl Driver {
             process: process.clone(),
             durable: disk.0.is_some(),
             learner: config.learner,
-            witness: hosting.witness.is_some(),
+            witness: config.object.witness,
             domain: endpoint.dns.domain.clone(),
             ..Member::new(disk.replica_id()?, config.advertise)
         };
-        let core = Config { bootstrap, restore, fingerprint, ..core_config(config, member)? };
+        let core = Config { bootstrap, restore, ..core_config(config, member)? };
         let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
         if is_first {
             disk.describe(&replica);
@@ -335,8 +286,9 @@ impl Driver {
             clients,
             peers,
             processes: ProcessWatch::new(process, inbox.clone()),
+            workers: WorkerSwitch::new(config.object.worker.clone(), inbox.clone(), worker),
+            local_code,
             inbox,
-            worker,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),
             started: Instant::now(),
@@ -385,6 +337,7 @@ impl Driver {
                 }
             }
             self.collect_events().await;
+            self.workers.advance();
             self.turn(&mut events, &mut actions);
             maybe_abort("driver::turn");
             let mut end = None;
@@ -466,12 +419,7 @@ impl Driver {
             Action::Answer(connection, answer) => self.clients.answer(connection, answer),
             Action::Send(to, message) => self.peers.send(to, message),
             Action::HangUp(peer) => self.peers.hang_up(peer),
-            Action::Worker(action) => {
-                let worker = self.worker.as_ref();
-                worker
-                    .expect("only a replica with hosted objects has requests for it")
-                    .request(action);
-            }
+            Action::Worker(action) => self.workers.request(action),
             Action::Contacts => self.peers.follow(&self.replica.borrow().contacts()),
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot);
@@ -487,6 +435,7 @@ impl Driver {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();
                 if let Some(serving) = serving.take() {
+                    local_code::report_difference(&self.local_code, self.replica.borrow().code());
                     serving();
                 }
             }
@@ -524,7 +473,6 @@ fn create_replica(
 
 /// Returns the configuration of the core, without replicas to join and without a state to restore.
 fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
-    let worker = &config.object.worker;
     let mut session_secret = [0; 32];
     getrandom::fill(&mut session_secret).map_err(io::Error::other)?;
     Ok(Config {
@@ -532,7 +480,6 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         member,
         bootstrap: Vec::new(),
         restore: None,
-        fingerprint: Fingerprint::default(),
         seed: random()?,
         tick: TICK,
         election_timeout: ELECTION_TIMEOUT,
@@ -541,7 +488,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         dead_timeout: config.dead_timeout,
         snapshot_bytes: config.snapshot_bytes,
         disk_timeout: DISK_TIMEOUT,
-        worker_timeout: worker.as_ref().map_or(Duration::MAX, WorkerSpec::diagnosis_timeout),
+        worker_timeout: config.object.worker.diagnosis_timeout(),
         refused_is_dead: config.refused_is_dead,
         greeting: GREETING,
     })
@@ -571,46 +518,6 @@ async fn look_up(names: Bootstrap, replica: ReplicaHandle, inbox: Inbox) {
         }
         tokio::time::sleep(LOOK_UP_PAUSE).await;
     }
-}
-
-/// Loads the object. Returns it with the fingerprint of its code, and the worker if there is one.
-async fn load(
-    object: &ObjectSpec,
-    inbox: &Inbox,
-) -> Result<(Hosting, Fingerprint, Option<Worker>), LoadError> {
-    let mut hosting = if object.witness {
-        Hosting::nowhere(Interface { class: object.class.clone(), ..Interface::default() })
-    } else if let Some(built_in) = objects::built_in(&object.class) {
-        Hosting::native(built_in)
-    } else {
-        Hosting::worker(Vec::new())
-    };
-    let Some(spec) = &object.worker else { return Ok((hosting, Fingerprint::default(), None)) };
-    let (worker, loaded) = Worker::load(spec.clone(), inbox.clone()).await?;
-    hosting.worker = loaded.interfaces;
-    Ok((hosting, loaded.fingerprint, Some(worker)))
-}
-
-/// Returns the snapshot of a backup if its class and code match those of this replica.
-fn check_backup(
-    (metadata, snapshot): (SnapshotMetadata, Snapshot),
-    interface: &Interface,
-    fingerprint: &Fingerprint,
-) -> Result<Snapshot, RunError> {
-    let SnapshotMetadata { class, fingerprint: before, .. } = metadata;
-    if class != interface.class {
-        let text =
-            format!("the backup is of {class}, not of {}: name that with -o", interface.class);
-        return Err(RunError::Stopped(text));
-    }
-    // Other code could return other results for the calls that follow the backup.
-    if let Some(difference) = fingerprint.difference("here", &before, "where the backup was made") {
-        return Err(RunError::Stopped(format!(
-            "other code wrote this backup: {difference}. Restore those files and packages, or name \
-             another Python with --python"
-        )));
-    }
-    Ok(snapshot)
 }
 
 fn members_as_json(view: &View) -> Json {

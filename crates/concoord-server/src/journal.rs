@@ -35,11 +35,15 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Outcome, Refusal};
 use concoord_core::protocol::{FromWorker, StepProgress, ToWorker};
 use concoord_core::replica::{Event, WorkerAction};
+use tokio::sync::oneshot;
 
 use self::requests::{Requests, calls_of};
 
 /// Snapshots of the journal are numbered from here. Those of the core have smaller numbers.
 const OWN_SNAPSHOTS: u64 = 1 << 63;
+
+/// Snapshots for [`Journal::export`] are numbered from here.
+const EXPORTS: u64 = 3 << 62;
 
 /// Number of successive crashes while saving or restoring a state, after which this has failed.
 const CRASHES_MAX: u32 = 2;
@@ -80,6 +84,9 @@ pub(crate) struct Journal {
     failed: bool,
     /// When the next timer of the worker is due, according to its last answer.
     wake_at: Option<u64>,
+    /// The number of the last export. `export_tx` delivers its result.
+    last_export: u64,
+    export_tx: Option<oneshot::Sender<Result<Bytes, String>>>,
     progress: Progress,
 }
 
@@ -145,9 +152,44 @@ impl Journal {
             apply_timeout,
             load_timeout,
             own_snapshot: OWN_SNAPSHOTS,
+            last_export: EXPORTS,
             limit_factor: 1,
             ..Self::default()
         }
+    }
+
+    /// Starts the journal of a worker that has this state already.
+    pub(crate) fn start_from(&mut self, state: Bytes) {
+        self.saved_state = Some(state);
+        self.progress.base_sent = true;
+    }
+
+    /// Requests the state after all calls so far, for a migration. It needs no checkpoint, even if
+    /// it contains sets. The caller must add no calls until the upgrade has ended.
+    pub(crate) fn export(&mut self) -> oneshot::Receiver<Result<Bytes, String>> {
+        let (export_tx, export_rx) = oneshot::channel();
+        self.last_export += 1;
+        self.export_tx = Some(export_tx);
+        self.requests.push(ToWorker::Snapshot(self.last_export));
+        export_rx
+    }
+
+    fn export_ended(&mut self, number: u64, result: Result<Bytes, String>) {
+        self.requests.remove_snapshot(number);
+        if let Some(export_tx) = self.export_tx.take_if(|_| number == self.last_export) {
+            // The upgrade may have been aborted.
+            drop(export_tx.send(result));
+        }
+    }
+
+    /// Returns the unanswered reads.
+    pub(crate) fn reads(&self) -> Vec<WorkerAction> {
+        self.requests.reads().collect()
+    }
+
+    /// Whether [`Event::Restored`] will follow.
+    pub(crate) const fn is_restoring(&self) -> bool {
+        self.is_restoring
     }
 
     /// Adds a request of the core. Returns an event for the core if there is one at once.
@@ -167,6 +209,7 @@ impl Journal {
             }
             WorkerAction::Restore(state) => self.restore(state),
             WorkerAction::Skip(number) => return self.skip(number),
+            WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
         None
     }
@@ -298,7 +341,7 @@ impl Journal {
                 }
                 Ok(None)
             }
-            FromWorker::Snapshot(..) | FromWorker::Loaded { .. } | FromWorker::NotLoaded(_) => {
+            FromWorker::Snapshot(..) | FromWorker::Loaded(_) | FromWorker::NotLoaded(_) => {
                 Err(UnexpectedAnswer)
             }
         }
@@ -368,6 +411,10 @@ impl Journal {
         let is_snapshot = matches!(request, ToWorker::Snapshot(_));
         self.crashes = 0;
         match result {
+            Ok(SavedState { bytes, .. }) if number >= EXPORTS => {
+                self.export_ended(number, Ok(bytes));
+                None
+            }
             Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
                 // The core proposes a checkpoint, which then replaces the journal.
                 self.has_sets = true;
@@ -380,6 +427,10 @@ impl Journal {
                 self.own_snapshot_ended(number);
                 self.outdated.extend(self.saved_state.replace(bytes.clone()));
                 self.requests.remove_until_state(number);
+                // A later snapshot may finish before an export. Both have the same state.
+                if self.requests.state_request(self.last_export).is_none() {
+                    self.export_ended(self.last_export, Ok(bytes.clone()));
+                }
                 (number < OWN_SNAPSHOTS).then_some(Event::Snapshot(number, Ok(bytes)))
             }
             Err(reason) => self.state_not_saved(number, reason),
@@ -387,6 +438,10 @@ impl Journal {
     }
 
     fn state_not_saved(&mut self, number: u64, reason: String) -> Option<Event> {
+        if number >= EXPORTS {
+            self.export_ended(number, Err(reason));
+            return None;
+        }
         self.own_snapshot_ended(number);
         self.limit_factor = self.limit_factor.saturating_mul(2);
         self.requests.remove_snapshot(number);

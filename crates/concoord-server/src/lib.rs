@@ -22,6 +22,7 @@ mod date;
 mod dialer;
 mod dns_publishers;
 mod driver;
+mod endpoint;
 mod fail_point;
 // Public for its fuzz target.
 #[doc(hidden)]
@@ -29,6 +30,7 @@ pub mod http_endpoints;
 mod inbox;
 mod journal;
 mod listener;
+mod local_code;
 pub mod logging;
 mod peers;
 mod process_watch;
@@ -38,6 +40,7 @@ mod snapshot_transfer;
 pub mod storage;
 mod task;
 mod worker;
+mod worker_switch;
 
 pub use config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec};
 pub use driver::{RunError, run, runtime};

@@ -36,7 +36,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use concoord_core::durable::{Persist, Recovered, Snapshot};
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -60,8 +59,6 @@ pub struct FolderOwner {
     pub class: String,
     /// The address of the replica.
     pub address: SocketAddr,
-    /// The code of the hosted objects. It must be the same code that wrote the folder.
-    pub fingerprint: Fingerprint,
     /// Whether the replica is a witness, which stores no object.
     pub witness: bool,
 }
@@ -106,6 +103,12 @@ impl StorageError {
         );
         Self::new(folder, text)
     }
+}
+
+/// Returns the class of the default object, if the folder belongs to a member of a cluster.
+pub(crate) fn stored_class(folder: &Path) -> Option<String> {
+    let identity = Identity::parse(&Identity::read_text(folder).ok()?)?;
+    (identity.used || !identity.rejoin.is_empty()).then_some(identity.owner.class)
 }
 
 /// The open data folder of a replica.

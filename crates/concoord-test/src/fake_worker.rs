@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_core::call::Outcome;
+use concoord_core::code::Code;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::object::{Interface, Method};
@@ -72,14 +73,14 @@ impl Fake {
 
     fn answer(&mut self, asked: ToWorker, pipes: &mut VecDeque<File>) -> FromWorker {
         match asked {
-            ToWorker::Load { classes } if classes == ["fake.Missing"] => {
+            ToWorker::Load { classes, .. } if classes == ["fake.Missing"] => {
                 FromWorker::NotLoaded("there is no class Missing in fake".into())
             }
-            ToWorker::Load { classes } if classes == ["fake.Dies"] => {
+            ToWorker::Load { classes, .. } if classes == ["fake.Dies"] => {
                 io::stderr().write_all(b"Traceback: something is wrong\n").expect("it is piped");
                 process::exit(3)
             }
-            ToWorker::Load { mut classes } => {
+            ToWorker::Load { mut classes, .. } => {
                 let class = classes.remove(0);
                 if class == "fake.Hangs" {
                     thread::sleep(Duration::from_secs(600));
@@ -90,7 +91,8 @@ impl Fake {
                 let version = if changed { "2" } else { "1" };
                 let parts = [("fake".to_owned(), version.to_owned())].into();
                 let fingerprint = Fingerprint::new(parts).expect("it is valid");
-                FromWorker::Loaded { interfaces: vec![interface(class)], fingerprint }
+                let interfaces = vec![interface(class)];
+                FromWorker::Loaded(Code { interfaces, fingerprint, ..Code::default() })
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => {
                 let mut run = |call: &HostedCall| {
@@ -115,7 +117,7 @@ impl Fake {
                 let bytes = state.len() as u64;
                 FromWorker::Snapshot(number, Ok(Written { bytes, has_sets: false }))
             }
-            ToWorker::Restore => {
+            ToWorker::Restore | ToWorker::Migrate { .. } => {
                 let mut state = Vec::new();
                 let mut pipe = pipes.pop_front().expect("the request has a pipe");
                 pipe.read_to_end(&mut state).expect("the replica writes");

@@ -202,7 +202,10 @@ impl Changes {
         {
             return Some(if is_diverged { RemovalReason::Diverged } else { RemovalReason::Left });
         }
-        // A durable member may be started again with its log.
+        // A dead or replaced member no longer votes, so its removal needs no responsiveness check:
+        // the cluster loses no vote, and the quorum does not grow. The voters that commit the
+        // removal are also a quorum after it. A dead durable member stays until it is replaced or
+        // silent, since it may be started again with its log.
         if base.liveness.is_dead(id) && !member.durable {
             return Some(RemovalReason::Died);
         }

@@ -7,7 +7,7 @@
 //! - It accepts a replica that has no view yet, and one with a compatible view.
 //! - It tells a replica that was removed, or that has an earlier recovery epoch. That one deletes
 //!   its state and joins again.
-//! - It refuses a replica of another cluster, of another fork, or with different code.
+//! - It refuses a replica of another cluster, of another fork, or with another default class.
 //!
 //! A first replica that is started again after a crash would start a second cluster. So members
 //! greet the addresses of removed members, and such a replica joins the cluster that greets it
@@ -36,7 +36,7 @@ pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
         member: base.config().member.clone(),
         view_id: base.joined_view().map(View::id),
         class: base.machine.interface().class.clone(),
-        fingerprint: base.config().fingerprint.clone(),
+        fingerprint: base.machine.code().fingerprint.clone(),
         purpose,
     }
 }
@@ -44,7 +44,7 @@ pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
 /// Decides whether to accept a peer.
 pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
     let me = &base.config().member;
-    if let Some(refusal) = refuse_other_code(hello, base) {
+    if let Some(refusal) = refuse_other_class(hello, base) {
         return refusal;
     }
     if hello.member.id == me.id {
@@ -64,7 +64,7 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
         }
         (None, _) => Welcome::NotYet(text(facts.not_ready)),
         // The peer joins.
-        (Some(_), None) => accept(base),
+        (Some(view), None) => accept_new_replica(hello, view, base),
         (Some(view), Some(theirs)) if theirs.is_fork_of(&view.id()) => Welcome::Refused(format!(
             "{} and {} belong to different forks of cluster {}, which can't be merged: stop \
                  the replicas of one fork, and start them again with -b to join the other",
@@ -93,7 +93,23 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
 }
 
 fn accept(base: &Base) -> Welcome {
-    Welcome::Peer { member: base.config().member.clone(), view: base.joined_view().cloned() }
+    Welcome::Peer {
+        member: base.config().member.clone(),
+        view: base.joined_view().cloned(),
+        code: None,
+    }
+}
+
+/// Accepts a replica that joins, and sends it the cluster's code if it needs that.
+fn accept_new_replica(hello: &PeerHello, view: &View, base: &Base) -> Welcome {
+    let code = base.machine.code();
+    let is_needed =
+        base.machine.has_worker() && !hello.member.witness && hello.fingerprint != code.fingerprint;
+    Welcome::Peer {
+        member: base.config().member.clone(),
+        view: Some(view.clone()),
+        code: is_needed.then(|| code.clone()),
+    }
 }
 
 /// Decides whether to accept a peer of the same cluster and fork. `theirs` identifies its view,
@@ -127,8 +143,8 @@ fn check_member(
     accept(base)
 }
 
-/// Returns the refusal if the two replicas can't host the same objects.
-fn refuse_other_code(hello: &PeerHello, base: &Base) -> Option<Welcome> {
+/// Returns the refusal if the default objects of the two replicas have different classes.
+fn refuse_other_class(hello: &PeerHello, base: &Base) -> Option<Welcome> {
     let class = &base.machine.interface().class;
     if hello.class != *class {
         return Some(Welcome::Refused(format!(
@@ -137,14 +153,7 @@ fn refuse_other_code(hello: &PeerHello, base: &Base) -> Option<Welcome> {
             hello.class
         )));
     }
-    if hello.member.witness || base.is_witness() {
-        return None;
-    }
-    // Both replicas log this text, so it names each by its address.
-    let here = format!("on {}", base.config().member.address);
-    let there = format!("on {}", hello.member.address);
-    let difference = base.config().fingerprint.difference(&here, &hello.fingerprint, &there)?;
-    Some(Welcome::Refused(format!("replicas must run the same code: {difference}")))
+    None
 }
 
 /// Returns the cluster that this replica is joining, if the peer does not belong to it.

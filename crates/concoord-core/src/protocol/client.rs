@@ -15,6 +15,14 @@ use crate::view::{Member, ReplicaId, View};
 /// the operator's time in milliseconds since 1970.
 pub const REVOKE: &str = "__concoordrevoke__";
 
+/// The read-only method that returns the cluster's [`Code`](crate::code::Code::to_value).
+pub const GET_CODE: &str = "__concoordcode__";
+
+/// The method that replaces the cluster's code, with [these
+/// arguments](crate::code::Code::upgrade_arguments). It returns when the upgrade is committed.
+/// Otherwise it raises `RuntimeError` with the text of an [`UpgradeError`](crate::code::UpgradeError).
+pub const UPGRADE: &str = "__concoordupgrade__";
+
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {

@@ -1,10 +1,12 @@
 //! The first messages of a connection, by which both sides identify themselves.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Origin, SessionId, SessionPassword};
+use crate::code::Code;
 use crate::fingerprint::Fingerprint;
 use crate::view::{ClusterId, Member, View, ViewId};
 
@@ -41,7 +43,7 @@ pub struct PeerHello {
     pub view_id: Option<ViewId>,
     /// The class of the default object.
     pub class: String,
-    /// The code that hosts the objects. It must match on all replicas.
+    /// Identifies the code that the sender has.
     pub fingerprint: Fingerprint,
     /// The purpose of the connection.
     pub purpose: Purpose,
@@ -85,6 +87,8 @@ pub enum Welcome {
         member: Member,
         /// The view of that replica; `None` before it has joined a cluster.
         view: Option<View>,
+        /// The code of that replica, if the receiver is joining and has other code.
+        code: Option<Arc<Code>>,
     },
     /// For a replica: it is no longer a member, as of this view. It may join again as a new
     /// replica.

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::AdminRequest;
 use crate::call::{CallId, SessionId};
+use crate::code::UpgradeId;
 use crate::entry::Command;
+use crate::error::ExternalError;
 use crate::raft::Envelope;
 use crate::snapshot::SnapshotHeader;
 use crate::view::{Member, ReplicaId, View};
@@ -45,6 +47,8 @@ pub enum PeerMessage {
     /// A message of the divergence check, within this recovery epoch and
     /// [fork](crate::view::ForkPoint::id).
     Divergence(u64, u64, DivergenceMessage),
+    /// For the leader: the sender has migrated its objects for this upgrade, or has failed to.
+    Prepared(UpgradeId, Result<(), ExternalError>),
 }
 
 /// A reason why a replica should not lead. Later variants are more severe.

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{CallId, ObjectName, Outcome};
+use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
-use crate::fingerprint::Fingerprint;
-use crate::object::Interface;
 
 /// A request of a replica to its worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +15,8 @@ pub enum ToWorker {
     Load {
         /// The names, as `module.Class`.
         classes: Vec<String>,
+        /// The files to import them from; `None` to use those of this host.
+        sources: Option<Sources>,
     },
     /// Run these calls of one log entry in order. [`FromWorker::Done`] follows.
     Apply {
@@ -48,6 +49,16 @@ pub enum ToWorker {
     /// [`FromWorker::Checkpointed`] follows, and later calls wait for it. Then
     /// [`FromWorker::Snapshot`] follows.
     Checkpoint(u64),
+    /// As [`ToWorker::Restore`], for a snapshot that other code has written: also call
+    /// `__concoord_migrate__` of each object.
+    Migrate {
+        /// The id of the upgrade. See [`Migration`](crate::code::Migration).
+        id: UpgradeId,
+        /// The time, milliseconds since 1970.
+        time_ms: u64,
+        /// The log time.
+        clock_ms: u64,
+    },
 }
 
 /// A call or another step for the worker.
@@ -118,13 +129,8 @@ impl StepProgress {
 /// A message of the worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromWorker {
-    /// The classes are loaded.
-    Loaded {
-        /// The interface of each class, in the requested order.
-        interfaces: Vec<Interface>,
-        /// The code that the import of the classes has loaded.
-        fingerprint: Fingerprint,
-    },
+    /// The classes are loaded. Their interfaces are in the requested order.
+    Loaded(Code),
     /// The classes can't be loaded. The text is the reason, for operators.
     NotLoaded(String),
     /// The progress of these steps, in order. Calls that a step has ended come before its own end.

@@ -39,6 +39,7 @@ impl RequestKey {
             | Command::Acknowledge { .. }
             | Command::Checkpoint(_)
             | Command::Skip(..)
+            | Command::EndUpgrade(..)
             | Command::Wake => None,
         }
     }

@@ -146,7 +146,9 @@ impl Reads {
     /// Takes the reads that the worker must run now, up to its limit.
     pub(super) fn take_hosted(&mut self, machine: &mut Machine) -> Vec<HostedCall> {
         let mut calls = Vec::new();
-        while self.hosted_bytes < HOSTED_READS_BYTES_MAX
+        // Reads wait during an upgrade, since they must see the effects of the deferred calls.
+        while machine.pending_upgrade().is_none()
+            && self.hosted_bytes < HOSTED_READS_BYTES_MAX
             && let Some((connection, call)) = self.waiting.pop_front()
         {
             let number = machine.next_number();

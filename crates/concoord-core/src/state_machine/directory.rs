@@ -14,7 +14,7 @@ use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use crate::limits::OBJECTS_MAX;
 use crate::object::{CREATE, INIT};
 use crate::objects;
-use crate::protocol::{REMOVE, REVOKE};
+use crate::protocol::{GET_CODE, REMOVE, REVOKE, UPGRADE};
 use crate::value::{Arguments, Exception, Value};
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
@@ -90,12 +90,12 @@ const LISTED_MAX: usize = 1000;
 /// Whether this method belongs to no class: every object supports it, or it concerns the whole
 /// cluster.
 pub(crate) fn is_meta(method: &str) -> bool {
-    [WATCH, REMOVE, CREATE, REVOKE].contains(&method) || is_meta_read(method)
+    [WATCH, REMOVE, CREATE, REVOKE, UPGRADE].contains(&method) || is_meta_read(method)
 }
 
 /// Whether this is such a method that only reads.
 pub(crate) fn is_meta_read(method: &str) -> bool {
-    [DESCRIBE, LIST, HELD].contains(&method)
+    [DESCRIBE, LIST, HELD, GET_CODE].contains(&method)
 }
 
 impl Machine {
@@ -103,6 +103,7 @@ impl Machine {
     pub(crate) fn access(&self, call: &Call) -> Access {
         match call.method.as_str() {
             REVOKE => Access::Revoke,
+            GET_CODE | UPGRADE => Access::Code,
             LIST | HELD => Access::List,
             INIT | REMOVE => Access::Reset,
             WATCH => Access::Read,
@@ -117,10 +118,15 @@ impl Machine {
             let is_built_in = self.built_ins.has_default();
             return Some(if is_built_in { Place::Core } else { Place::Worker });
         }
-        if self.hosted_classes.iter().any(|interface| interface.class == class) {
+        if self.code().interfaces.iter().any(|interface| interface.class == class) {
             return Some(Place::Worker);
         }
         objects::interface(class).map(|_| Place::Core)
+    }
+
+    /// Whether objects of that class live in the worker.
+    pub(crate) fn is_hosted(&self, class: &str) -> bool {
+        self.place_of(class) == Some(Place::Worker)
     }
 
     /// Returns the name as the directory stores it: without the class if that is the class of the
@@ -209,6 +215,7 @@ impl Machine {
                 }
                 REMOVE => Ok(Some(self.remove(index, &call, emit))),
                 REVOKE => Ok(Some(self.revoke(&arguments))),
+                UPGRADE => return self.begin_upgrade(&call, emit),
                 CREATE => Ok(Some(self.check_limit(&call.object, &arguments))),
                 _ => Ok(Some(self.query(&call.object, &call.method, &arguments))),
             },
@@ -265,6 +272,7 @@ impl Machine {
         match method {
             LIST => Ok(self.list(arguments)),
             HELD => Ok(self.held(arguments)),
+            GET_CODE => Ok(self.code().to_value()),
             _ => self.describe(object),
         }
     }

@@ -1,15 +1,19 @@
 //! The state that a snapshot contains besides the objects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, ObjectId};
+use super::pending_upgrade::PendingUpgrade;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::call::{CallId, Outcome};
+use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Snapshot, SnapshotSummary};
 use crate::error::RestoreError;
 use crate::session::{CallStatus, Sessions};
@@ -48,6 +52,8 @@ pub(crate) struct State {
     /// For each revoked client name: the time up to which its tokens are invalid, in milliseconds
     /// since 1970.
     pub(crate) revocations: BTreeMap<String, u64>,
+    pub(super) code: Arc<Code>,
+    pub(crate) upgrade: Option<PendingUpgrade>,
 }
 
 impl Snapshot {
@@ -57,6 +63,18 @@ impl Snapshot {
     /// If this version can't decode the state.
     pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
         State::decode(&self.state).map(|(state, _)| state.summary())
+    }
+
+    /// Replaces the code in a backup. Returns the migration that the caller must apply to
+    /// [`Snapshot::object`].
+    ///
+    /// # Errors
+    /// If this version can't decode the state.
+    pub fn replace_code(&mut self, code: Arc<Code>) -> Result<Migration, RestoreError> {
+        let (mut state, built_ins) = State::decode(&self.state)?;
+        state.code = Arc::clone(&code);
+        self.state = state.encode(&built_ins);
+        Ok(state.migration_to(code, Duration::MAX))
     }
 }
 
@@ -73,8 +91,19 @@ impl CapturedState {
 }
 
 impl State {
-    pub(super) fn new(view: View) -> Self {
-        Self { view, ..Self::default() }
+    pub(super) fn new(view: View, code: Arc<Code>) -> Self {
+        Self { view, code, ..Self::default() }
+    }
+
+    /// Returns the migration to that code at the last step.
+    pub(super) const fn migration_to(&self, code: Arc<Code>, timeout: Duration) -> Migration {
+        Migration {
+            id: UpgradeId(self.step),
+            time_ms: self.time_ms,
+            clock_ms: self.clock_ms,
+            code,
+            timeout,
+        }
     }
 
     /// Decodes the state and the built-in objects.
@@ -83,8 +112,8 @@ impl State {
     }
 
     pub(crate) fn summary(self) -> SnapshotSummary {
-        let Self { view, sessions, time_ms, calls, .. } = self;
-        SnapshotSummary { view, sessions: sessions.len(), calls, time_ms }
+        let Self { view, sessions, time_ms, calls, code, .. } = self;
+        SnapshotSummary { view, sessions: sessions.len(), calls, time_ms, code }
     }
 
     fn encode(&self, built_ins: &[(ObjectId, Bytes)]) -> Bytes {

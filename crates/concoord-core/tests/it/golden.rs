@@ -15,6 +15,7 @@
 //! | `partition 1 from 2 3`, `heal` | cuts or restores the connections |
 //! | `open a at=1`, `keepalive a`, `disconnect a` | the session and the connection of client `a` |
 //! | `call a increment [at=2]` | calls the counter; `lock.acquire` calls a lock |
+//! | `call a upgrade [fails_on=2]` | requests an upgrade |
 //! | `repeat a 1 [at=2]` | sends a copy of call 1 |
 //! | `admin 1 remove 2`, `admin 1 force-solo`, `backup 1` | requests to replica 1 |
 //! | `disk 2 stall`, `worker 2 stall` | delays a disk or a worker until `resume` |

@@ -17,8 +17,14 @@ pub(crate) struct Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Append(i64),
+    /// An upgrade to this version, whose migration appends the number of the version. The reply is 1
+    /// if it was committed, and 0 if not.
+    Upgrade(i64),
     Length,
 }
+
+/// Versions of the code are numbered from here. Clients append smaller items.
+pub(crate) const VERSIONS: i64 = 1 << 40;
 
 /// Returns what is wrong with the history, if anything. `list` is the final state of the object.
 pub(crate) fn check(operations: &[Operation], list: &[i64]) -> Result<(), String> {
@@ -38,7 +44,16 @@ pub(crate) fn check(operations: &[Operation], list: &[i64]) -> Result<(), String
                     return Err(format!("{item} was acknowledged at {at} and is at {other:?}"));
                 }
             },
-            (Kind::Append(item), None, ()) => match position.get(&item) {
+            (Kind::Upgrade(version), Some((ended, reply)), ()) => {
+                match (position.get(&version), reply) {
+                    (Some(at), 1) => (ended, *at, at + 1),
+                    (None, 0) => continue,
+                    (at, _) => {
+                        return Err(format!("upgrade {version} returned {reply} and is at {at:?}"));
+                    }
+                }
+            }
+            (Kind::Append(item) | Kind::Upgrade(item), None, ()) => match position.get(&item) {
                 Some(at) => (u64::MAX, *at, at + 1),
                 None => continue,
             },

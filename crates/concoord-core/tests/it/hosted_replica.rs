@@ -7,7 +7,6 @@ use bytes::Bytes;
 use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId};
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::entry::Command;
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_HOSTED_READS_MAX, FORWARDED_WAITING_BYTES_MAX,
     HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
@@ -222,7 +221,6 @@ fn config(durable: bool) -> Config {
         member: Member { durable, ..Member::new(ReplicaId(1), address) },
         bootstrap: vec![],
         restore: None,
-        fingerprint: Fingerprint::default(),
         seed: 1,
         tick: TICK,
         election_timeout: Duration::from_millis(500),
@@ -687,7 +685,7 @@ fn newcomer_is_added_once_it_answers_at_its_address() {
     let address = "127.0.0.1:9".parse().unwrap();
     let newcomer = Member { id: ReplicaId(77), address, ..config(false).member };
     let answers = |member: &Member| {
-        Event::Welcomed(address, Welcome::Peer { member: member.clone(), view: None })
+        Event::Welcomed(address, Welcome::Peer { member: member.clone(), view: None, code: None })
     };
     harness.step(Event::Message(newcomer.id, PeerMessage::Join(newcomer.clone())));
     assert!(harness.replica.contacts().iter().any(|contact| contact.address == address));

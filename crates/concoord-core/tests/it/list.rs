@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, LazyLock, Mutex};
 
+use concoord_core::code::Code;
 use concoord_core::error::RestoreError;
+use concoord_core::fingerprint::Fingerprint;
 use concoord_core::object::BoundCall;
 use concoord_core::object::{Context, Interface, Method, Object, Reply, Restore};
 use concoord_core::value::{Exception, Value};
@@ -17,6 +19,20 @@ pub(crate) static LIST: LazyLock<Interface> = LazyLock::new(|| {
     ];
     Interface { class: "test.List".into(), doc: String::new(), methods }
 });
+
+/// Returns that version of a class. Its only source file contains the number.
+pub(crate) fn code(interface: &Interface, version: i64) -> Code {
+    Code {
+        interfaces: vec![interface.clone()],
+        fingerprint: Fingerprint::new([("version".into(), version.to_string())].into()).unwrap(),
+        sources: [("version".into(), version.to_string().into())].into(),
+    }
+}
+
+/// Returns the version of that code; 0 for the code that a cluster starts with.
+pub(crate) fn version(code: &Code) -> i64 {
+    code.sources.get("version").map_or(0, |text| str::from_utf8(text).unwrap().parse().unwrap())
+}
 
 impl Object for List {
     fn interface(&self) -> &'static Interface {

@@ -20,6 +20,7 @@ mod regressions;
 mod sessions;
 mod sim;
 mod structure;
+mod upgrade_faults;
 mod witness_clusters;
 mod worker_failures;
 mod world;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of the core. Each one imports only from those before it.
-const LAYERS: [&str; 25] = [
+const LAYERS: [&str; 27] = [
     "limits",
     "error",
     "value",
@@ -15,6 +15,7 @@ const LAYERS: [&str; 25] = [
     "session",
     "view",
     "fingerprint",
+    "code",
     "entry",
     "durable",
     "wal",
@@ -30,11 +31,12 @@ const LAYERS: [&str; 25] = [
     "membership",
     "snapshots",
     "health",
+    "upgrades",
     "replica",
 ];
 
 /// The components of a replica, which see only [`LAYERS`] up to `witness`, and never each other.
-const COMPONENTS: [&str; 4] = ["requests", "membership", "snapshots", "health"];
+const COMPONENTS: [&str; 5] = ["requests", "membership", "snapshots", "health", "upgrades"];
 
 /// Returns the path of each source file below `src`, and its code without comments and tests.
 fn sources() -> Vec<(PathBuf, String)> {

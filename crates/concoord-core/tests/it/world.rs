@@ -6,6 +6,7 @@ mod clients;
 pub(crate) mod disk;
 mod inspect;
 mod lock_clients;
+mod migrations;
 mod network;
 mod nodes;
 mod workers;
@@ -136,6 +137,10 @@ pub(crate) struct World {
     pub(crate) in_memory: BTreeSet<usize>,
     /// Whether clients append negative items now and then.
     pub(crate) sends_poison: bool,
+    /// Whether clients request upgrades now and then.
+    pub(crate) sends_upgrades: bool,
+    /// The share of migrations that fail.
+    pub(crate) failed_migrations_percent: u64,
     /// Bytes of unused payload in each append.
     pub(crate) padding: usize,
     /// Whether each message is checked against the frame limit.
@@ -149,6 +154,8 @@ pub(crate) struct World {
     pub(crate) expects_split_brain: bool,
     /// Whether no replica may die while links are cut.
     pub(crate) no_deaths_while_cut: bool,
+    /// Whether learners in memory never die. The leader may have logged a promotion already.
+    pub(crate) spares_learners: bool,
     /// Whether replicas take a refused connection as proof of death, as `--refused-is-dead` does.
     pub(crate) refused_is_dead: bool,
     /// Whether connections across a cut link are refused, as by a firewall, rather than dropped.
@@ -199,6 +206,8 @@ impl World {
             has_diverged: false,
             in_memory: BTreeSet::new(),
             sends_poison: false,
+            sends_upgrades: false,
+            failed_migrations_percent: 0,
             padding: 0,
             checks_frames: false,
             messages_sent: 0,
@@ -207,6 +216,7 @@ impl World {
             traced: std::env::var_os("SIM_TRACE").is_some(),
             expects_split_brain: false,
             no_deaths_while_cut: false,
+            spares_learners: false,
             refused_is_dead: false,
             cut_links_refuse: false,
             answers: Vec::new(),

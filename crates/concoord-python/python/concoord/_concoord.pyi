@@ -7,6 +7,7 @@ from concoord._worker import Host
 
 __all__ = [
     "FINGERPRINT_BYTES_MAX",
+    "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
     "Client",
     "Gather",
@@ -32,6 +33,9 @@ SPECIAL_METHODS: Final[tuple[str, ...]]
 
 FINGERPRINT_BYTES_MAX: Final[int]
 """Limit for the names and versions in a fingerprint, in bytes."""
+
+SOURCE_BYTES_MAX: Final[int]
+"""Limit for the source files of all hosted classes, in bytes."""
 
 _Interface: TypeAlias = tuple[
     str, str, list[tuple[str, str, list[tuple[str, int, str | None, str]], str, bool]]

@@ -38,12 +38,12 @@ def imported_since(before: Container[str]) -> dict[str, ModuleType]:
     Modules of the standard library and of ConCoord are excluded.
     """
     found = {name: module for name, module in sys.modules.items() if name not in before}
-    found = {name: module for name, module in found.items() if _is_compared(name, module)}
+    found = {name: module for name, module in found.items() if is_compared(name, module)}
     queue = list(found.values())
     while queue:
         for name in references(queue.pop()):
             module = sys.modules.get(name)
-            if name not in found and module is not None and _is_compared(name, module):
+            if name not in found and module is not None and is_compared(name, module):
                 found[name] = module
                 queue.append(module)
     return found
@@ -59,32 +59,37 @@ def references(module: ModuleType) -> Iterator[str]:
             yield str(value.__module__)
 
 
-def fingerprint(modules: dict[str, ModuleType]) -> dict[str, str]:
+def fingerprint(modules: dict[str, ModuleType], sources: dict[str, bytes]) -> dict[str, str]:
     """Return each file with its digest, and each package with its version."""
-    packages = _Packages()
+    packages = Packages()
     parts = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
     for name, module in modules.items():
         file = module.__spec__.origin if module.__spec__ else None
-        assert file is not None  # noqa: S101 - checked by `_is_compared`
+        assert file is not None  # noqa: S101 - checked by `is_compared`
+        if getattr(module.__loader__, "path", None) in sources:
+            continue
         package = packages.owner(file)
         if package is not None:
             parts[package[0]] = package[1]
         else:
             parts[_relative(name, module, file)] = _digest(_contents(module, file))
+    parts.update((file, _digest(text)) for file, text in sources.items())
     return _bounded(parts)
 
 
-def _is_compared(name: str, module: Any) -> bool:
+def is_compared(name: str, module: Any) -> bool:
+    """Return whether a module has a file, and belongs neither to Python nor to ConCoord."""
     if name in {"__main__", "__mp_main__"} or name.partition(".")[0] == "concoord":
         return False
     spec = getattr(module, "__spec__", None)
     # Namespace packages have no file, and neither do modules that a program creates.
     if spec is None or not spec.has_location or not spec.origin:
         return False
-    return not _is_standard(spec.origin)
+    return not is_standard(spec.origin)
 
 
-def _is_standard(file: str) -> bool:
+def is_standard(file: str) -> bool:
+    """Return whether a file belongs to the standard library."""
     # The folder of `os`, since Python may be in a zip file.
     folders = {os.path.dirname(os.__file__), sysconfig.get_path("platstdlib")}  # noqa: PTH120
     for folder in folders:
@@ -94,10 +99,11 @@ def _is_standard(file: str) -> bool:
     return False
 
 
-class _Packages:
+class Packages:
     """Installed packages, found by the list of files that an installer writes (`RECORD`)."""
 
     def __init__(self) -> None:
+        """Start with an empty cache of `RECORD` files."""
         self._records: dict[str, dict[Path, str]] = {}
 
     def owner(self, file: str) -> tuple[str, str] | None:

@@ -22,18 +22,27 @@ class LoadError(Exception):
     """The class can't be loaded. The message says why and what to do."""
 
 
-def load_class(name: str) -> type:
-    """Import a class by its dotted name, from the module path or the current folder."""
-    module_name, _, class_name = name.rpartition(".")
-    if not module_name or not class_name:
-        message = f"'{name}' is not the name of a class: write it as module.Class"
-        raise LoadError(message)
+def add_current_folder() -> None:
+    """Append the current folder to the module path."""
     folder = Path.cwd()
     if str(folder) not in sys.path:
         sys.path.append(str(folder))
         if folder.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             sys.path_importer_cache[str(folder)] = _SharedFolderFinder(folder)
-    _check_not_hidden(module_name, folder)
+
+
+def load_class(name: str, *, is_local: bool = True) -> type:
+    """Import a class by its dotted name, from the module path or the current folder.
+
+    `is_local` is false if the cluster provides the files.
+    """
+    module_name, _, class_name = name.rpartition(".")
+    if not module_name or class_name in {"", "py"}:
+        message = f"'{name}' is not the name of a class: write it as module.Class"
+        raise LoadError(message)
+    add_current_folder()
+    if is_local:
+        _check_not_hidden(module_name, Path.cwd())
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
@@ -113,4 +122,4 @@ def _is_of(module_name: str, each: object) -> bool:
 
 
 def _failed(module_name: str, error: BaseException) -> str:
-    return f"module '{module_name}' can't be imported:\n{_traceback.text(error)}".rstrip()
+    return f"module '{module_name}' can't be imported:\n{_traceback.user_text(error)}"

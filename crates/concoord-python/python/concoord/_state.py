@@ -39,13 +39,14 @@ class ObjectSerializer:
 
     def to_value(self, instance: Any) -> Any:
         """Return the value to pickle for an object."""
-        return getattr(instance, SNAPSHOT)() if self._has_hooks else instance
+        # The tuple marks the format: an upgrade may add the hooks to a class.
+        return (getattr(instance, SNAPSHOT)(),) if self._has_hooks else instance
 
     def from_value(self, value: Any) -> Any:
         """Return the object for a value that `to_value` returned."""
-        if self._has_hooks:
+        if type(value) is tuple:
             instance = self._create()
-            getattr(instance, RESTORE)(value)
+            getattr(instance, RESTORE)(*value)
             return instance
         if type(value) is not self._class:
             message = f"the state is of class {type(value).__qualname__}"

@@ -14,6 +14,15 @@ def text(error: BaseException) -> str:
     return "".join(summary.format())
 
 
+def user_text(error: BaseException) -> str:
+    """Format a traceback, without the frames of ConCoord and of the import system."""
+    summary = traceback.TracebackException.from_exception(error)
+    _shorten(summary)
+    hidden = ("concoord/_", "importlib/", "<frozen importlib")
+    summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(hidden)]
+    return "".join(summary.format()).rstrip()
+
+
 def _shorten(summary: traceback.TracebackException | None) -> None:
     while summary is not None:
         for frame in summary.stack:

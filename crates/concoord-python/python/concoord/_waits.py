@@ -110,6 +110,16 @@ class Waits:
         session, number, thread, method, _ = self.step
         return Command(Client(session, thread), number, method)
 
+    @property
+    def timers(self) -> tuple[Timer, ...]:
+        """The timers that have not fired."""
+        return tuple(self._timers)
+
+    @property
+    def has_parked(self) -> bool:
+        """Whether any call is parked."""
+        return bool(self._parked)
+
     def __getstate__(self) -> tuple[Any, ...]:
         """Return the replicated state, without the current step."""
         state = self._parked, self._timers, self._owned, self.last_number
@@ -232,6 +242,9 @@ class Waits:
     def set_timer(self, seconds: float, method: str, args: Any, kwargs: Any) -> int:
         """Set a timer of the current object. Return its number."""
         self._check_may_change("call_later")
+        if not isinstance(method, str):
+            message = "call_later needs the name of a method, as a str"
+            raise TypeError(message)
         due = self.clock + max(0, -int(-seconds * 1000 // 1))
         timer = Timer(due, self._next_number(), self.key, method, args, kwargs)
         bisect.insort(self._timers, timer, key=lambda each: each[:2])

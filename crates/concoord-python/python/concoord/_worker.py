@@ -21,8 +21,10 @@ from typing import TYPE_CHECKING, Any
 from concoord import _traceback, _waits
 from concoord._concoord import Worker
 from concoord._fingerprint import fingerprint, imported_since, references
+from concoord._importer import Importer
 from concoord._interface import COMMAND, CREATE, INIT, callables_of, interface_of, wants_command
-from concoord._load import LoadError, load_class
+from concoord._load import LoadError, add_current_folder, load_class
+from concoord._migration import MigrationError, check_attributes, check_waits, migrate
 from concoord._records import find_only_in
 from concoord._state import ObjectSerializer, State, StateSerializer, describe
 from concoord.exception import (
@@ -56,19 +58,16 @@ DEFAULT: Key = ("", "")
 class HostedClass:
     """A class whose objects the worker hosts."""
 
-    def __init__(self, name: str, world: Any) -> None:
-        """Import the class."""
-        self.cls = load_class(name)
+    def __init__(self, name: str, cls: type, world: Any) -> None:
+        """Examine the class."""
+        self.cls = cls
         self.interface = interface_of(self.cls)._replace(name=name)
         self.callables = callables_of(self.cls)
         self.with_command = {
             method for method, attribute in self.callables.items() if wants_command(attribute)
         }
-        self.checked = {
-            method.name
-            for method in self.interface.methods
-            if method.read_only and CHECK_READONLY in os.environ
-        }
+        self.read_only = {method.name for method in self.interface.methods if method.read_only}
+        self.checked = self.read_only if CHECK_READONLY in os.environ else set()
         self._world = world
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
 
@@ -102,16 +101,21 @@ class Host:
         self._states = StateSerializer(lambda key: self._hosted(key).serializer)
         self.passes_commands = False
 
-    def load(self, names: list[str]) -> tuple[list[Any], dict[str, str]]:
-        """Import the classes, and create the object of the first one.
+    def load(
+        self, names: list[str], sources: dict[str, bytes] | None
+    ) -> tuple[list[Any], dict[str, str], dict[str, bytes]]:
+        """Import the classes from `sources` or from this host. Create the object of the first one.
 
-        Return their interfaces, and the fingerprint of the code that must match on all replicas.
+        Return their interfaces, the fingerprint of the code, and its source files.
         """
+        add_current_folder()
+        importer = Importer(names, sources)
+        sys.meta_path.insert(0, importer)
         before = frozenset(sys.modules)
         self._world.begin(0, 0)
         self._world.end()
         for name in names:
-            hosted = HostedClass(name, self._world)
+            hosted = HostedClass(name, load_class(name, is_local=sources is None), self._world)
             _waits.current().key = DEFAULT
             try:
                 instance = hosted.create_separate() if self._classes else hosted.create()
@@ -131,9 +135,10 @@ class Host:
         found = {name for module in modules.values() for name in references(module)}
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in names)))
-        code = fingerprint(modules)
+        importer.finish()
+        code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
-        return [hosted.interface for hosted in classes], code
+        return [hosted.interface for hosted in classes], code, importer.sources
 
     @property
     def methods(self) -> dict[str, Any]:
@@ -152,16 +157,18 @@ class Host:
         key = (class_name, name)
         return {CREATE: _exists if key in self._objects else functools.partial(self._init, key)}
 
-    def methods_for_read(self, class_name: str, name: str) -> dict[str, Any]:
-        """Return the methods of an object, to read it.
+    def method_for_read(self, class_name: str, name: str, method: str) -> Any:
+        """Return a read-only method of an object, or of a temporary one if it does not exist.
 
-        If the object does not exist, they belong to a temporary one.
+        Return `None` for other methods: the read may have been sent before an upgrade.
         """
         key = (class_name, name)
+        if method not in self._classes[class_name].read_only:
+            return None
         if key in self._methods:
-            return self._methods[key]
+            return self._methods[key][method]
         with _waits.separate():
-            return self._bound(key, self._hosted(key).cls())
+            return self._bound(key, self._hosted(key).cls())[method]
 
     def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
         """Begin a log entry, or a further part of it. Fire the timers that are due.
@@ -253,6 +260,29 @@ class Host:
     def restore(self, pipe: int) -> None:
         """Restore a state that `snapshot` wrote on a replica of this cluster."""
         self._set_state(self._states.load_from(pipe))
+
+    def migrate(self, pipe: int, migration: tuple[int, int, int]) -> None:
+        """Restore a state that other code wrote, and adapt its objects to this code.
+
+        `migration` contains the id of the upgrade, its time, and its log time.
+        """
+        try:
+            self.restore(pipe)
+        except BaseException as error:
+            message = f"the new code can't restore the objects:\n{_traceback.user_text(error)}"
+            if "Can't get attribute" in str(error):
+                message += "\nIf you renamed that class, add `OldName = NewName` for this upgrade."
+            raise MigrationError(message) from error
+        samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
+        waits = _waits.current()
+        upgrade, time_ms, waits.clock = migration
+        self._world.begin(upgrade, time_ms)
+        for key, instance in self._objects.items():
+            waits.key, self._draws.step = key, ("migration", key)
+            migrate(instance, key[1])
+            check_attributes(instance, samples[key[0]])
+        self._world.end()
+        check_waits(waits, self._objects, can_wake=self.passes_commands)
 
     def _state(self) -> State:
         return self._objects, _waits.current()

@@ -108,7 +108,7 @@ impl Authorizer {
             Access::Write => Right::Call,
             Access::Reset => Right::Admin,
             Access::List => return Ok(self.identity.check_list()?),
-            Access::Revoke => return self.check_operator(),
+            Access::Revoke | Access::Code => return self.check_operator(),
         };
         self.check_right(right, &call.object, &call.method)?;
         // The outcome of a guarded call reveals whether that lock is held.

@@ -33,6 +33,8 @@ pub(crate) enum Exit {
     Lost = 12,
     /// Replicas have diverged.
     Diverged = 13,
+    /// The class has code that can't be replicated.
+    Findings = 14,
     /// The command can't be run. Shells use this code and the next one, too.
     NotRun = 126,
     /// There is no such command.
@@ -56,6 +58,7 @@ Exit codes:
  11  lock, semaphore, elect: not acquired within the timeout
  12  lock, semaphore, elect: lost while the command ran
  13  status: replicas have diverged
+ 14  check: the class has problems
 126  lock, semaphore, elect: the command can't be run
 127  lock, semaphore, elect: there is no such command";
 
@@ -100,6 +103,7 @@ mod tests {
             Exit::NotAcquired,
             Exit::Lost,
             Exit::Diverged,
+            Exit::Findings,
             Exit::NotRun,
             Exit::NoCommand,
         ];

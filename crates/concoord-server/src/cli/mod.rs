@@ -6,6 +6,7 @@
 mod admin;
 mod bench;
 mod call;
+mod check;
 mod client_errors;
 mod cluster_options;
 mod descendants;
@@ -30,6 +31,7 @@ mod signals;
 mod snapshot;
 mod status;
 mod supervise;
+mod upgrade;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -90,6 +92,10 @@ enum Command {
     Supervise(supervise::Options),
     /// Write the proxy of a Python class beside its source
     Object(object::Options),
+    /// Find code in a Python class that is not deterministic, and state that can't be saved
+    Check(check::Options),
+    /// Switch a running cluster to a new version of its Python class
+    Upgrade(upgrade::Options),
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -161,6 +167,8 @@ fn run(
         Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
         Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),
         Some(Command::Supervise(options)) => return supervise::run(&options),
+        Some(Command::Check(options)) => return check::run(&options, python),
+        Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Members(options)) => members::run(&options),

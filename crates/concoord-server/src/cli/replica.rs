@@ -25,16 +25,21 @@ use tokio::time::sleep;
 use super::cluster_options::{KeyOption, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say};
+use super::replica_connection::ReplicaConnection;
 use super::{python, runtime, seconds};
 use crate::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
 use crate::driver::{self, RunError};
 use crate::logging;
+use crate::storage::stored_class;
 
 /// The ports that are tried if none is given.
 const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a replica without `-o` asks for the class of the cluster.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Similarity of two names, between 0 and 1, above which one is probably meant to be the other.
 const SIMILARITY_MIN: f64 = 0.85;
@@ -58,7 +63,8 @@ pub(super) struct Options {
     #[arg(short, long, value_name = "BOOTSTRAP")]
     boot: Option<String>,
     /// Class of the first object, such as booking.Booking; repeat the option to host other classes
-    #[arg(short, long, value_name = "OBJECTNAME", required = true)]
+    /// [default: the classes of the data folder, the backup, or the cluster of -b]
+    #[arg(short, long, value_name = "OBJECTNAME")]
     objectname: Vec<String>,
     /// address:port of a logger to which log records are sent
     #[arg(short, long)]
@@ -80,9 +86,9 @@ pub(super) struct Options {
     /// Serve metrics to other hosts at this address, without authentication
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
-    /// The Python that hosts objects of Python classes
+    /// The Python that hosts the classes; repeat the option before an upgrade to another Python
     #[arg(long)]
-    python: Option<PathBuf>,
+    python: Vec<PathBuf>,
     /// How long a call of a Python object may take [default: 30]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     apply_timeout: Option<Duration>,
@@ -173,11 +179,17 @@ pub(super) fn run(
 
     let _logging = logging::start(options.debug, options.logger.as_deref(), &address.to_string())
         .map_err(Failure::usage)?;
-    let mut config = configure(options, address, bootstrap, installed);
-    config.join_names = boot.filter(Bootstrap::has_names);
+    let join_names = boot.filter(Bootstrap::has_names);
+    let boot = options.boot.as_ref().map(|boot| with_key(boot, &key_file));
+    let known_class = match (options.objectname.first(), &backup) {
+        (Some(class), _) | (None, Some((SnapshotMetadata { class, .. }, _))) => Some(class.clone()),
+        (None, None) => data_folder(options, address).as_deref().and_then(stored_class),
+    };
+    let class = known_class.map_or_else(|| ask_for_class(boot.as_deref()), Ok)?;
+    let mut config = configure(options, address, bootstrap, object(options, class, installed));
+    config.join_names = join_names;
     config.restore = backup;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
-    let boot = options.boot.as_ref().map(|boot| with_key(boot, &key_file));
     config.key_file = key_file;
     if let Some(domain) = options.domainname.clone().filter(|_| !options.route53) {
         config.dns = Some(name_server(options, domain, address.ip())?);
@@ -196,6 +208,25 @@ pub(super) fn run(
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+/// Asks the cluster for the class of its default object, until a member answers.
+fn ask_for_class(boot: Option<&str>) -> Result<String, Failure> {
+    let boot = boot.ok_or_else(|| {
+        Failure::usage("name a class with -o to start a cluster, or a replica with -b to join one")
+    })?;
+    let mut last_message = String::new();
+    loop {
+        match ReplicaConnection::open(boot, CONNECT_TIMEOUT) {
+            Ok(connection) => return Ok(connection.class),
+            Err(Failure { message, .. }) if message != last_message => {
+                note(format!("No replica to join yet: {message}. Trying again."));
+                last_message = message;
+            }
+            Err(_) => {}
+        }
+        std::thread::sleep(ASK_INTERVAL);
+    }
 }
 
 /// Returns the path of the key file, and creates the file if necessary. It must exist before
@@ -444,18 +475,11 @@ fn configure(
     options: &Options,
     address: SocketAddr,
     bootstrap: Vec<SocketAddr>,
-    installed: Option<PathBuf>,
+    object: ObjectSpec,
 ) -> ReplicaConfig {
-    let mut config = ReplicaConfig::new(address, object(options, installed));
+    let mut config = ReplicaConfig::new(address, object);
     config.bootstrap = bootstrap;
-    config.data_dir = match &options.data_dir {
-        Some(folder) => Some(folder.clone()),
-        // Several replicas on one host may start in the same folder.
-        None if options.writetodisk => {
-            Some(format!("concoord-{}-{}", address.ip(), address.port()).into())
-        }
-        None => None,
-    };
+    config.data_dir = data_folder(options, address);
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
@@ -472,15 +496,24 @@ fn configure(
     config
 }
 
-fn object(options: &Options, installed: Option<PathBuf>) -> ObjectSpec {
-    let classes = &options.objectname;
-    let object = ObjectSpec::of(classes, |classes| {
-        let python = python::choose(options.python.as_deref(), installed.as_deref());
-        let mut spec = WorkerSpec::python(&python, classes);
-        spec.apply_timeout = options.apply_timeout.unwrap_or(spec.apply_timeout);
-        spec
-    });
-    if options.witness { ObjectSpec { worker: None, witness: true, ..object } } else { object }
+fn data_folder(options: &Options, address: SocketAddr) -> Option<PathBuf> {
+    match &options.data_dir {
+        Some(folder) => Some(folder.clone()),
+        // Several replicas on one host may start in the same folder.
+        None if options.writetodisk => {
+            Some(format!("concoord-{}-{}", address.ip(), address.port()).into())
+        }
+        None => None,
+    }
+}
+
+fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
+    let default = [python::choose(None, installed.as_deref())];
+    let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
+    let hosted = options.objectname.iter().filter(|class| objects::built_in(class).is_none());
+    let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
+    worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
+    ObjectSpec { class, worker, witness: options.witness }
 }
 
 #[cfg(test)]

@@ -14,13 +14,15 @@ use tokio::time::timeout;
 
 use super::exit::{Exit, Failure};
 use super::runtime;
-use crate::connection::{Connection, FrameBudget, ReadError, Reader};
+use crate::connection::{Connection, ReadError, Reader};
 use crate::dialer::greet;
 
 /// How long connecting to one replica may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct ReplicaConnection {
+    /// The class of the cluster's default object.
+    pub(super) class: String,
     connection: Rc<Connection>,
     reader: Reader,
     runtime: LocalRuntime,
@@ -42,9 +44,8 @@ impl ReplicaConnection {
                 greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {
-                Ok((connection, mut reader, Welcome::Client { .. })) => {
-                    reader.accept_large_frames(&FrameBudget::new(FRAME_BYTES_MAX));
-                    return Ok(Self { connection, reader, runtime });
+                Ok((connection, reader, Welcome::Client { class, .. })) => {
+                    return Ok(Self { class, connection, reader, runtime });
                 }
                 Ok((.., Welcome::NotYet(reason) | Welcome::Refused(reason))) => {
                     // There is a replica, so the network is not the problem.

@@ -233,11 +233,11 @@ fn describe(
     object_bytes: Option<u64>,
     signer: Option<String>,
 ) -> Result<Json, Failure> {
-    let SnapshotSummary { view, sessions, calls, .. } =
+    let SnapshotSummary { view, sessions, calls, code, .. } =
         snapshot.summary().map_err(Failure::failed)?;
     Ok(json!({
         "object": metadata.class,
-        "code": metadata.fingerprint,
+        "code": code.fingerprint,
         "cluster": view.cluster.to_string(),
         "recovery_epoch": view.recovery_epoch,
         "index": snapshot.index,

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::BytesMut;
 use concoord_core::limits::LOG_BYTES_MAX;
 use concoord_core::protocol::{HostedCall, SKIPPED, ToWorker, write_frame};
+use concoord_core::replica::WorkerAction;
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the core requests one earlier, which serves as well.
@@ -25,8 +26,7 @@ pub(super) struct Requests {
     calls: usize,
     /// Size of these calls.
     bytes: usize,
-    /// Numbers of the calls that must not run. See
-    /// [`WorkerAction::Skip`](concoord_core::replica::WorkerAction::Skip).
+    /// Numbers of the calls that must not run. See [`WorkerAction::Skip`].
     skipped: BTreeSet<u64>,
     /// How many requests the worker has received completely.
     sent: usize,
@@ -112,6 +112,14 @@ impl Requests {
         self.bytes = 0;
         self.skipped.clear();
         self.rewind();
+    }
+
+    /// Returns the unanswered reads.
+    pub(super) fn reads(&self) -> impl Iterator<Item = WorkerAction> {
+        self.all.iter().filter_map(|request| {
+            let ToWorker::Read { time_ms, calls } = request else { return None };
+            Some(WorkerAction::Read { time_ms: *time_ms, calls: calls.clone() })
+        })
     }
 
     /// Omits the call with that number from now on. Returns whether the worker may have run it;
@@ -203,7 +211,7 @@ impl Requests {
         before.filter_map(|request| calls_of(request).last()).map(|call| call.number).next()
     }
 
-    fn state_request(&self, number: u64) -> Option<usize> {
+    pub(super) fn state_request(&self, number: u64) -> Option<usize> {
         self.all.iter().position(|request| {
             matches!(request, ToWorker::Snapshot(of) | ToWorker::Checkpoint(of) if *of == number)
         })
@@ -224,6 +232,7 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         ToWorker::Load { .. }
         | ToWorker::Snapshot(_)
         | ToWorker::Checkpoint(_)
+        | ToWorker::Migrate { .. }
         | ToWorker::Restore => &[],
     }
 }

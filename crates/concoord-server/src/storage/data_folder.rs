@@ -14,7 +14,7 @@ use super::{FolderOwner, StorageError};
 use crate::date::wall_ms;
 
 /// The version of the folder's format.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// The maximum size of the file `identity`.
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
@@ -175,13 +175,13 @@ impl DataFolder {
         }
         let identity = self.read_identity()?;
         self.check_owner(&identity, owner)?;
-        // An unused folder may have been created with another role or other code.
+        // An unused folder may have been created with another role.
         Ok(Identity { owner: owner.clone(), ..identity })
     }
 
     /// Checks that the replica may continue with the files of that identity.
     fn check_owner(&self, identity: &Identity, owner: &FolderOwner) -> Result<(), StorageError> {
-        let FolderOwner { class, address, fingerprint, witness } = &identity.owner;
+        let FolderOwner { class, address, witness } = &identity.owner;
         let text = if *class != owner.class {
             format!(
                 " contains a {class}, not a {}: start the replica with -o {class}, or name another \
@@ -197,21 +197,13 @@ impl DataFolder {
                 address.port()
             )
         } else if !identity.used {
-            // There is no state yet that depends on the role or the code.
+            // There is no state yet that depends on the role.
             return Ok(());
         } else if *witness != owner.witness {
             let with = if *witness { "with" } else { "without" };
             format!(
                 " belongs to a replica that was started {with} --witness: start it the same way, \
                  or name another folder with --data-dir"
-            )
-        } else if let Some(difference) =
-            owner.fingerprint.difference("here", fingerprint, "when it was written")
-        {
-            // Replaying the log with this code could result in another state.
-            format!(
-                ": other code wrote this folder: {difference}. Restore that code, or start with an \
-                 empty folder (--data-dir)"
             )
         } else {
             return Ok(());
@@ -249,10 +241,8 @@ impl DataFolder {
     }
 
     pub(super) fn read_identity(&self) -> Result<Identity, StorageError> {
-        let mut text = String::new();
-        let file = File::open(self.path.join(IDENTITY));
-        let read = file.and_then(|file| file.take(IDENTITY_BYTES_MAX).read_to_string(&mut text));
-        read.map_err(|error| self.damaged(&format!("identity can't be read: {error}")))?;
+        let text = Identity::read_text(&self.path)
+            .map_err(|error| self.damaged(&format!("identity can't be read: {error}")))?;
         // Check the format first: another one may have other fields.
         if let Some(format) = Identity::format(&text)
             && format != FORMAT
@@ -363,14 +353,13 @@ fn number(name: &str, prefix: &str) -> Option<u64> {
 impl Identity {
     pub(super) fn text(&self) -> String {
         let Self { wal, owner, created, used, rejoin } = self;
-        let FolderOwner { class, address, fingerprint, witness } = owner;
-        let code = serde_json::to_string(fingerprint).expect("names and versions are text");
+        let FolderOwner { class, address, witness } = owner;
         let witness = if *witness { "witness true\n" } else { "" };
         let rejoin = rejoin.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         let text = format!(
             "ConCoord data folder, format {FORMAT}\n\
              replica {}\ndata {:016x}\nclass {class}\naddress {address}\ncreated {created}\n\
-             used {used}\ncode {code}\n{witness}rejoin {rejoin}\n",
+             used {used}\n{witness}rejoin {rejoin}\n",
             wal.replica, wal.data
         );
         let checksum = crc32c::crc32c(text.as_bytes());
@@ -381,7 +370,11 @@ impl Identity {
         text.lines().next()?.strip_prefix("ConCoord data folder, format ")?.parse().ok()
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn read_text(folder: &Path) -> io::Result<String> {
+        io::read_to_string(File::open(folder.join(IDENTITY))?.take(IDENTITY_BYTES_MAX))
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let field =
             |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let replica = u64::from_str_radix(field("replica")?, 16).ok()?;
@@ -391,7 +384,6 @@ impl Identity {
             owner: FolderOwner {
                 class: field("class")?.into(),
                 address: field("address")?.parse().ok()?,
-                fingerprint: serde_json::from_str(field("code")?).ok()?,
                 witness: field("witness").is_some(),
             },
             created: field("created")?.parse().ok()?,
@@ -409,19 +401,14 @@ impl Identity {
 
 #[cfg(test)]
 mod tests {
-    use concoord_core::fingerprint::Fingerprint;
-
     use super::*;
 
     fn identity() -> Identity {
-        let parts = [("Python", "3.11"), ("six", "1.16.0")]
-            .map(|(name, version)| (name.into(), version.into()));
         Identity {
             wal: wal::Folder { replica: ReplicaId(0xabc), data: 0x123 },
             owner: FolderOwner {
                 class: "bank.Account".into(),
                 address: ([127, 0, 0, 1], 14000).into(),
-                fingerprint: Fingerprint::new(parts.into()).unwrap(),
                 witness: false,
             },
             created: 1_795_000_000,
@@ -439,19 +426,17 @@ mod tests {
         DataFolder::open(folder.path()).unwrap();
     }
 
-    /// Version 1 must stay readable, because data folders of users have it.
     #[test]
     fn identity_is_stored_as_text() {
-        let text = "ConCoord data folder, format 2\n\
+        let text = "ConCoord data folder, format 3\n\
                     replica 0000000000000abc\n\
                     data 0000000000000123\n\
                     class bank.Account\n\
                     address 127.0.0.1:14000\n\
                     created 1795000000\n\
                     used true\n\
-                    code {\"Python\":\"3.11\",\"six\":\"1.16.0\"}\n\
                     rejoin 127.0.0.1:14001,127.0.0.1:14002\n\
-                    checksum b0fff563\n";
+                    checksum 74a7cf6a\n";
         assert_eq!(identity().text(), text);
         assert_eq!(Identity::parse(text), Some(identity()));
         let mut witness = identity();

@@ -54,7 +54,6 @@ impl SnapshotWriter {
     ) -> Self {
         let metadata = SnapshotMetadata {
             class: owner.class.clone(),
-            fingerprint: owner.fingerprint.clone(),
             // Only backups need these. In a data folder, the state contains them.
             cluster: None,
             recovery_epoch: 0,

@@ -16,8 +16,8 @@ use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
 use concoord_core::objects::{lock, map};
 use concoord_core::protocol::{
-    AdminRequest, AdminResponse, Answer, ClientHello, Hello, KeyChange, MemberSelector, PREAMBLE,
-    PeerHello, PeerMessage, Purpose, REVOKE, Request, Welcome, write_frame,
+    AdminRequest, AdminResponse, Answer, ClientHello, GET_CODE, Hello, KeyChange, MemberSelector,
+    PREAMBLE, PeerHello, PeerMessage, Purpose, REVOKE, Request, UPGRADE, Welcome, write_frame,
 };
 use concoord_core::view::{ClusterId, Member, ReplicaId, View};
 use concoord_test::until;
@@ -216,6 +216,8 @@ fn leader_and_follower_allow_only_the_calls_that_the_token_names() {
         ("call *", "", "hits", "__concoordremove__", false),
         ("admin hits", "", "hits", "__concoordinit__", true),
         ("admin *", "", "", REVOKE, false),
+        ("admin *", "", "", GET_CODE, false),
+        ("admin *", "", "", UPGRADE, false),
     ] {
         for replica in [&leader, &follower] {
             let found = is_allowed(replica.address, rights, call(class, name, method));

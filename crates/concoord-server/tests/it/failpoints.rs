@@ -105,7 +105,7 @@ fn replica_process() {
     let address: SocketAddr = address.parse().unwrap();
     let worker = WorkerSpec {
         classes: vec![scratch.into()],
-        command: fake_worker::command("fake_worker"),
+        commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,
     };

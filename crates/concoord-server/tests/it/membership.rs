@@ -103,7 +103,7 @@ fn answer_as(member: Member) {
             let before_hello = token("replica").wire().len() + PREAMBLE.len();
             peer.stream.read_exact(&mut vec![0; before_hello]).unwrap();
             let Some(Hello::Peer(_)) = peer.receive() else { continue };
-            peer.send(&Welcome::Peer { member: member.clone(), view: None });
+            peer.send(&Welcome::Peer { member: member.clone(), view: None, code: None });
             streams.push(peer);
         }
     });

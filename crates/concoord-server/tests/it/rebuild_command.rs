@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use concoord_core::fingerprint::Fingerprint;
 use concoord_server::storage::{FolderOwner, Storage};
 
 use crate::processes::concoord;
@@ -12,7 +11,6 @@ fn who() -> FolderOwner {
     FolderOwner {
         class: "bank.Account".into(),
         address: ([127, 0, 0, 1], 14000).into(),
-        fingerprint: Fingerprint::default(),
         witness: false,
     }
 }

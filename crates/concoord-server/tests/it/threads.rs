@@ -121,7 +121,9 @@ impl Drop for Running {
 }
 
 pub(crate) fn counter() -> ObjectSpec {
-    ObjectSpec::of(&[counter::CLASS.into()], |_| unreachable!("it is built-in"))
+    ObjectSpec::of(&[counter::CLASS.into()], |classes| {
+        concoord_server::WorkerSpec::python(&["python3".into()], classes)
+    })
 }
 
 /// Starts three replicas. The other two join the first.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_core::call::{Call, ConnectionId, SessionId};
 use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::objects::counter::Counter;
 use concoord_core::protocol::{PeerMessage, Request, Welcome};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
@@ -62,7 +61,6 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
     Config {
         member: member(id, durable),
         bootstrap: Vec::new(),
-        fingerprint: Fingerprint::default(),
         seed: id,
         tick: TICK,
         election_timeout: Duration::from_millis(500),
@@ -129,7 +127,10 @@ fn life() -> Recovered {
         replica.step(Event::Message(newcomer.id, PeerMessage::Join(newcomer.clone())));
         // The leader adds it once it has answered at its address.
         let address = newcomer.address;
-        replica.step(Event::Welcomed(address, Welcome::Peer { member: newcomer, view: None }));
+        replica.step(Event::Welcomed(
+            address,
+            Welcome::Peer { member: newcomer, view: None, code: None },
+        ));
         let tick = 200 + 20 * u32::try_from(id).unwrap_or(0);
         live(&mut replica, tick, tick + 20, &mut see);
     }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use concoord_core::durable::Snapshot;
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::snapshot::{SnapshotMetadata, read, read_metadata, write};
 use concoord_core::view::ClusterId;
 
@@ -29,10 +28,9 @@ pub fn run(bytes: &[u8]) {
 
 fn written(input: &mut Input<'_>) {
     let cluster = [None, Some(ClusterId(input.number()))][input.below(2)];
-    let [class, file] = [0; 2].map(|_: u8| "x".repeat(input.below(300)));
-    let fingerprint = Fingerprint::new([(file, "1".into())].into()).expect("it is small");
+    let class = "x".repeat(input.below(300));
     let (recovery_epoch, written_ms) = (input.any_number(), input.any_number());
-    let metadata = SnapshotMetadata { class, fingerprint, cluster, recovery_epoch, written_ms };
+    let metadata = SnapshotMetadata { class, cluster, recovery_epoch, written_ms };
     let state = Bytes::from(vec![input.byte(); input.below(5000)]);
     let object = [None, Some(Bytes::from(vec![input.byte(); input.below(5000)]))];
     let [none, some] = object;

@@ -1,11 +1,16 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
+use std::time::Duration;
+
 use super::*;
 use crate::call::{Guard, Origin};
+use crate::fingerprint::Fingerprint;
+use crate::limits::DEFERRED_BYTES_MAX;
 use crate::limits::OBJECTS_MAX;
 use crate::object::Method;
 use crate::objects::counter::Counter;
 use crate::objects::{self};
+use crate::protocol::UPGRADE;
 use crate::value::{Arguments, Value};
 use crate::view::{Cause, ClusterId, ForkPoint, Member};
 
@@ -34,7 +39,12 @@ fn hosting() -> Machine {
     let view = View::first(ClusterId(1), member, ForkPoint::default());
     let class = |name: &str| Interface {
         class: name.into(),
-        methods: vec![Method::declared("look(self) -> None", true)],
+        methods: vec![
+            Method::declared("look(self) -> None", true),
+            Method::declared("wait(self) -> None", false),
+            Method::declared("wake(self) -> None", false),
+            Method::declared("work(self) -> None", false),
+        ],
         ..Interface::default()
     };
     Machine::new(Hosting::worker(vec![class("a.First"), class("a.Second")]), view)
@@ -695,4 +705,30 @@ fn read_in_the_log_does_not_create_a_watched_object() {
     harness.call_with(2, 1, &object, crate::object::CREATE, vec![Value::Int(5)]);
     harness.call(2, 2, &object, "getvalue");
     assert_eq!(harness.replies(), [(2, 2, Outcome::Returned(Value::Int(5).encode().unwrap()))]);
+}
+
+impl Harness {
+    /// Requests an upgrade in session 2.
+    fn begin_upgrade(&mut self) {
+        let fingerprint = Fingerprint::new([("a.py".into(), "new".into())].into()).unwrap();
+        let code = Code { fingerprint, ..Code::clone(self.machine.code()) };
+        let arguments = code.upgrade_arguments(Duration::MAX).positional;
+        self.call_with(2, 1, &ObjectName::default(), UPGRADE, arguments);
+    }
+}
+
+#[test]
+fn upgrade_is_aborted_when_too_many_calls_wait_and_none_is_lost() {
+    let mut harness = Harness::of(hosting);
+    harness.begin_upgrade();
+    let calls = 32;
+    for sequence in 1..=calls {
+        assert!(harness.machine.pending_upgrade().is_some() && harness.machine.hosted.is_empty());
+        let arguments = vec![Value::Bytes(vec![0; DEFERRED_BYTES_MAX / calls])];
+        harness.call_with(1, sequence as u64, &ObjectName::default(), "work", arguments);
+    }
+    assert!(harness.machine.pending_upgrade().is_none());
+    assert!(harness.machine.code().fingerprint.is_empty());
+    let steps = harness.machine.hosted.values();
+    assert_eq!(steps.filter(|step| step.call.session == SessionId(1)).count(), calls);
 }

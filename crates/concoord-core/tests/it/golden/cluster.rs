@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use concoord_core::durable::Snapshot;
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::protocol::{PeerMessage, Purpose};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::view::{Member, Process, ReplicaId, Role, View};
@@ -205,7 +204,7 @@ impl Cluster {
         (node.worker, node.counter) = (Worker::default(), Counter::default());
         (node.leads, node.committed, node.view) = (false, 0, None);
         let hosting = if node.is_witness {
-            Hosting::nowhere(COUNTER.clone())
+            Hosting::without_code(COUNTER.clone())
         } else if options.hosted {
             Hosting::worker(vec![COUNTER.clone()])
         } else {
@@ -218,7 +217,6 @@ impl Cluster {
             member,
             bootstrap,
             restore,
-            fingerprint: Fingerprint::default(),
             seed: id.0 + 1_000 * node.processes,
             tick: TICK,
             election_timeout: Duration::from_millis(500),

@@ -30,7 +30,8 @@ impl Printed {
             let is_new = is_new(&mut self.commit, commit.unwrap_or_default());
             return !is_new && !text.contains('[');
         }
-        let repeated = ["CallCrashed", "CallRan", "Ask", "Digest", "RequestPreVote term"];
+        let repeated =
+            ["CallCrashed", "Prepared", "CallRan", "Ask", "Digest", "RequestPreVote term"];
         if repeated.iter().any(|report| text.starts_with(report)) {
             return !self.reports.insert(format!("{text}{fate}"));
         }
@@ -58,6 +59,8 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         }
         PeerMessage::Admin(request) => format!("Admin [{}]", describe_request(*request)),
         PeerMessage::AdminRefused(_, reason) => format!("AdminRefused: {reason}"),
+        PeerMessage::Prepared(_, Ok(())) => "Prepared".into(),
+        PeerMessage::Prepared(_, Err(reason)) => format!("Prepared, failed: {reason}"),
         PeerMessage::Unhealthy(problem) => format!("Unhealthy {problem:?}"),
         PeerMessage::Divergence(.., message) => match message {
             DivergenceMessage::Ask { index, .. } => format!("Ask for the digest at {index}"),

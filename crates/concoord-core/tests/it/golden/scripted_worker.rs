@@ -5,11 +5,12 @@ use std::collections::VecDeque;
 use concoord_core::call::{CallId, Outcome, Refusal};
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
 use concoord_core::protocol::{HostedCall, STEPS, StepProgress};
-use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_core::value::{Arguments, Value};
 
 use super::cluster::{Cluster, Step};
 use super::golden_counter::Counter;
+use crate::list::version;
 
 #[derive(Default)]
 pub(super) struct Worker {
@@ -95,6 +96,7 @@ impl Cluster {
                 counter.restore(&state).unwrap();
                 Event::Restored(Ok(()))
             }
+            WorkerAction::Code(action) => self.change_code(node, action),
             WorkerAction::Skip(number) => {
                 let skipped = Outcome::Refused(Refusal::ObjectCrashed);
                 Event::Done(vec![StepProgress::Ended(number, skipped)], None)
@@ -104,6 +106,22 @@ impl Cluster {
             self.schedule(node, Step::Work);
         }
         self.step(node, event);
+    }
+
+    fn change_code(&mut self, node: usize, action: CodeAction) -> Event {
+        let (text, event) = match action {
+            CodeAction::Load(_) => ("loads the cluster's code", Event::Restored(Ok(()))),
+            CodeAction::Prepare(migration) if version(&migration.code) == node as i64 => {
+                ("fails to migrate", Event::Prepared(migration.id, Err("KeyError".into())))
+            }
+            CodeAction::Prepare(migration) => {
+                ("migrates a copy of its objects", Event::Prepared(migration.id, Ok(())))
+            }
+            CodeAction::Commit(_) => ("switches to the new worker", Event::WorkerAvailable(Ok(()))),
+            CodeAction::Abort => ("keeps the old worker", Event::WorkerAvailable(Ok(()))),
+        };
+        self.print(format_args!("{node} {text}"));
+        event
     }
 
     pub(super) fn stall_worker(&mut self, node: usize, is_stalled: bool) {

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
 use concoord_core::durable::Snapshot;
 use concoord_core::objects::lock;
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request, UPGRADE};
 use concoord_core::replica::Event;
 use concoord_core::value::{Arguments, Value};
 
 use super::cluster::Cluster;
 use super::describe::describe_request;
+use super::golden_counter::COUNTER;
+use crate::list::code;
 
 #[derive(Default)]
 pub(super) struct Users {
@@ -107,6 +109,12 @@ impl Cluster {
         };
         let arguments =
             Arguments { positional: vec![], keyword: arguments.iter().map(value).collect() };
+        let (method, arguments) = match (method, &arguments.keyword[..]) {
+            // The version is the number of the replica on which the migration fails.
+            ("upgrade", [(_, Value::Int(fails_on))]) => (UPGRADE, upgrade(*fails_on)),
+            ("upgrade", _) => (UPGRADE, upgrade(0)),
+            _ => (method, arguments),
+        };
         let (object, method) = match method.split_once('.') {
             Some((lock, method)) => {
                 (ObjectName { class: lock::CLASS.into(), name: lock.into() }, method)
@@ -183,7 +191,12 @@ impl Cluster {
                         Value::Bool(false) => "= False".into(),
                         value => format!("= {value:?}"),
                     },
-                    Outcome::Raised(bytes) => format!("raises {:?}", Value::decode(&bytes)),
+                    Outcome::Raised(bytes) => match Value::decode(&bytes).unwrap() {
+                        Value::Exception(raised) => {
+                            format!("raises {} {:?}", raised.name, raised.args)
+                        }
+                        other => unreachable!("{other:?} is no exception"),
+                    },
                     Outcome::Refused(refusal) => format!("refused: {refusal}"),
                 };
                 format!("reply {session}.{sequence} {outcome}")
@@ -212,4 +225,8 @@ impl Cluster {
         };
         self.print(format_args!("{at} -> {name} {text}"));
     }
+}
+
+fn upgrade(version: i64) -> Arguments {
+    code(&COUNTER, version).upgrade_arguments(std::time::Duration::from_secs(20))
 }

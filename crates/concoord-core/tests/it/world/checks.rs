@@ -74,6 +74,12 @@ impl World {
                 self.record("divergence found");
                 assert!(self.has_diverged, "no object has diverged, but node {node} logs: {text}");
             }
+            Action::Note(_, text) if text.starts_with("upgrade") => self.record(match text {
+                _ if text.starts_with("upgraded") => "upgrade committed",
+                _ if text.contains("failed on") => "upgrade aborted after a failure",
+                _ if text.contains("in time") => "upgrade timed out",
+                _ => "upgrade aborted for another reason",
+            }),
             Action::View(view) => self.count_view_changes(node, view),
             _ => {}
         }

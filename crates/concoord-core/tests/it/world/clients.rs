@@ -1,13 +1,16 @@
 //! Clients that append items, and read the length now and then.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use concoord_core::call::{Call, ConnectionId, Outcome, Refusal, SessionId};
-use concoord_core::protocol::{Answer, ClientHello, Request, Welcome};
+use concoord_core::protocol::{Answer, ClientHello, Request, UPGRADE, Welcome};
 use concoord_core::replica::Event;
 use concoord_core::value::{Arguments, Value};
 
 use super::{SimEvent, Time, World};
-use crate::history::{Kind, Operation};
+use crate::history::{Kind, Operation, VERSIONS};
+use crate::list::{LIST, code};
 
 /// The shortest time after which a client without a reply tries another replica.
 const RETRY_AFTER: Time = 400_000;
@@ -103,6 +106,8 @@ impl World {
         let number = self.history.len();
         let kind = if self.random.chance(25) {
             Kind::Length
+        } else if self.sends_upgrades && self.random.chance(15) {
+            Kind::Upgrade(VERSIONS + number as i64)
         } else if self.sends_poison && self.random.chance(4) {
             Kind::Append(-1 - number as i64)
         } else {
@@ -117,6 +122,12 @@ impl World {
         let this = &self.clients[client];
         let (method, arguments) = match self.history[this.open.unwrap()].kind {
             Kind::Length => ("length", Bytes::new()),
+            Kind::Upgrade(version) => {
+                let mut code = code(&LIST, version);
+                // In some versions `length` uses the log.
+                code.interfaces[0].methods[1].read_only = version % 8 != 0;
+                (UPGRADE, code.upgrade_arguments(Duration::from_secs(2)).encode().unwrap())
+            }
             Kind::Append(item) => {
                 let mut positional = vec![Value::Int(item)];
                 if self.padding > 0 {
@@ -154,6 +165,12 @@ impl World {
             Answer::Reply { sequence, outcome } if sequence == self.clients[client].sequence => {
                 let Some(number) = self.clients[client].open else { return };
                 match outcome {
+                    Outcome::Returned(_) | Outcome::Raised(_)
+                        if matches!(self.history[number].kind, Kind::Upgrade(_)) =>
+                    {
+                        let is_committed = matches!(outcome, Outcome::Returned(_));
+                        self.history[number].returned = Some((self.now, is_committed.into()));
+                    }
                     Outcome::Returned(bytes) => match Value::decode(&bytes).unwrap() {
                         Value::Int(int) => self.history[number].returned = Some((self.now, int)),
                         other => panic!("{other:?} came back"),

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::replica::Event;
 use concoord_core::snapshot::{self, SnapshotMetadata};
 use concoord_core::view::ReplicaId;
@@ -360,9 +359,8 @@ fn tear(to: &mut [u8], bytes: &[u8], power: bool, random: &mut Random) {
 }
 
 fn write(snapshot: &Snapshot) -> Bytes {
-    let (class, fingerprint) = ("test.List".into(), Fingerprint::default());
-    let metadata =
-        SnapshotMetadata { class, fingerprint, cluster: None, recovery_epoch: 0, written_ms: 0 };
+    let class = "test.List".into();
+    let metadata = SnapshotMetadata { class, cluster: None, recovery_epoch: 0, written_ms: 0 };
     let mut bytes = Vec::new();
     snapshot::write(&metadata, snapshot, &mut bytes).unwrap();
     bytes.into()

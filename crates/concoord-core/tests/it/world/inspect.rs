@@ -113,7 +113,7 @@ impl World {
             found.is_some_and(|at| !self.is_paused(at)) && !self.leaving.contains(&id)
         };
         if view.role(id) != Some(Role::Voter) {
-            return true;
+            return !self.spares_learners;
         }
         // The leader alone may have logged the removal of a silent member. That member commits the
         // entry with it when it returns, so the third one must not have died.

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::replica::{Config, Event, Hosting, Replica};
 use concoord_core::view::{Member, Process, ReplicaId};
 
@@ -71,7 +70,7 @@ impl World {
         let member = Member { process, durable, learner, witness, ..Member::new(id, slot.address) };
         slot.list = Arc::default();
         let hosting = if witness {
-            Hosting::nowhere(LIST.clone())
+            Hosting::without_code(LIST.clone())
         } else if self.hosted {
             Hosting::worker(vec![LIST.clone()])
         } else {
@@ -82,7 +81,6 @@ impl World {
             member,
             bootstrap,
             restore: None,
-            fingerprint: Fingerprint::default(),
             seed,
             tick: Duration::from_micros(TICK),
             election_timeout: Duration::from_millis(500),

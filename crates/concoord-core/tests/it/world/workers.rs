@@ -8,9 +8,10 @@ use concoord_core::call::{CallId, Outcome, Refusal};
 use concoord_core::error::ExternalError;
 use concoord_core::object::{Context, Object, Reply, Restore, Step};
 use concoord_core::protocol::{HostedCall, LOST, StepProgress};
-use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_core::value::{Arguments, Value};
 
+use super::migrations::Versions;
 use super::{SimEvent, World};
 use crate::list::List;
 
@@ -28,7 +29,8 @@ pub(super) struct Worker {
     pub(super) crashing_call: Option<u64>,
     /// Iteration order of the sets in the state. It depends on the last restored state and on all
     /// calls since.
-    iteration_order: u64,
+    pub(super) iteration_order: u64,
+    pub(super) versions: Versions,
 }
 
 impl World {
@@ -51,8 +53,18 @@ impl World {
             }
             WorkerAction::Restore(_) => {
                 worker.crashing_call = None;
+                // As in the server, the worker first gets the latest code, and reads stay.
+                let code = worker.requests.iter().rev().find_map(|request| match request {
+                    WorkerAction::Code(CodeAction::Load(code) | CodeAction::Commit(code)) => {
+                        Some(Arc::clone(code))
+                    }
+                    _ => None,
+                });
                 worker.requests.retain(|request| matches!(request, WorkerAction::Read { .. }));
-                worker.requests.push_back(action);
+                worker.requests.push_front(action);
+                if let Some(code) = code {
+                    worker.requests.push_front(WorkerAction::Code(CodeAction::Load(code)));
+                }
             }
             action => worker.requests.push_back(action),
         }
@@ -145,8 +157,9 @@ impl World {
                 } else {
                     let step = Step { index, time_ms, ..Step::default() };
                     let value = append(&mut list, appends_to_skip, (&method, &arguments), step);
-                    slot.worker.iteration_order = order_after(slot.worker.iteration_order, &list);
-                    self.check_order(node, index);
+                    if method == "append" {
+                        self.check_append(node, index);
+                    }
                     let outcome = Outcome::Returned(value.encode().unwrap());
                     Event::Done(vec![StepProgress::Ended(number, outcome)], None)
                 }
@@ -170,6 +183,7 @@ impl World {
                 slot.worker.iteration_order = order_after(0, &list);
                 Event::Restored(Ok(()))
             }
+            WorkerAction::Code(action) => return self.change_code(node, action),
             WorkerAction::Skip(_) => unreachable!("skips are handled when they are requested"),
         };
         let incarnation = self.nodes[node].incarnation;
@@ -181,6 +195,16 @@ impl World {
     pub(super) fn is_idle(&self, node: usize) -> bool {
         let worker = &self.nodes[node].worker;
         !worker.working && (worker.requests.is_empty() || worker.crashing_call.is_some())
+    }
+
+    fn check_append(&mut self, node: usize, index: u64) {
+        let slot = &mut self.nodes[node];
+        let list = List(Arc::clone(&slot.list));
+        slot.worker.iteration_order = order_after(slot.worker.iteration_order, &list);
+        self.check_order(node, index);
+        if self.sends_upgrades {
+            self.check_version(node);
+        }
     }
 
     /// Checks that sets iterate in the same order on all nodes that have run the same calls,
@@ -210,6 +234,9 @@ fn append(
     (method, arguments): (&str, &Arguments),
     step: Step,
 ) -> Value {
+    if method == "length" {
+        return list.read(method, arguments).unwrap();
+    }
     if let Some(left) = appends_to_skip {
         *left -= 1;
         return Value::Int(list.0.lock().unwrap().len() as i64);

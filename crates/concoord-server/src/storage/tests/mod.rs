@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::limits::SEGMENT_BYTES;
 use tempfile::TempDir;
 
@@ -23,7 +22,6 @@ fn owner() -> FolderOwner {
     FolderOwner {
         class: "bank.Account".into(),
         address: SocketAddr::from(([127, 0, 0, 1], 14000)),
-        fingerprint: Fingerprint::default(),
         witness: false,
     }
 }
@@ -241,10 +239,10 @@ fn folder_of_another_replica_or_a_newer_version_is_refused() {
     );
     let identity = folder.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();
-    fs::write(&identity, text.replace("format 2", "format 3")).unwrap();
+    fs::write(&identity, text.replace("format 3", "format 4")).unwrap();
     assert_eq!(
         refusal(folder.path()),
-        "DIR has format 3, which this version does not support: use the version that wrote it, or \
+        "DIR has format 4, which this version does not support: use the version that wrote it, or \
          a later one"
     );
 }
@@ -521,11 +519,10 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
 
 /// It is started again before it has joined its cluster.
 #[test]
-fn unused_folder_belongs_to_the_code_that_writes_it_first() {
+fn unused_folder_belongs_to_the_role_that_writes_it_first() {
     let folder = tempfile::tempdir().unwrap();
     open(folder.path());
-    let code = [("counter.py".to_owned(), "changed".to_owned())];
-    let changed = FolderOwner { fingerprint: Fingerprint::new(code.into()).unwrap(), ..owner() };
+    let changed = FolderOwner { witness: true, ..owner() };
     let (mut storage, _) = open_as(folder.path(), changed.clone()).unwrap();
     persist(&mut storage, first());
     drop(storage);

@@ -24,7 +24,7 @@ fn fake_worker() {
 fn spec(class: &str) -> WorkerSpec {
     WorkerSpec {
         classes: vec![class.into()],
-        command: fake_worker::command("worker::tests::fake_worker"),
+        commands: vec![fake_worker::command("worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
     }
@@ -44,7 +44,7 @@ impl Hosted {
 
     async fn load_as(spec: WorkerSpec) -> Self {
         let inbox = Inbox::default();
-        let (worker, _) = Worker::load(spec, inbox.clone()).await.expect("it loads");
+        let worker = Worker::from_local_files(spec, inbox.clone()).await.expect("it loads");
         Self { worker, inbox, events: Vec::new(), number: 0 }
     }
 
@@ -133,7 +133,7 @@ fn call_that_crashes_the_worker_once_is_repeated() {
 }
 
 #[test]
-fn changed_code_is_reported_until_it_is_restored() {
+fn changed_package_is_reported_until_it_is_restored() {
     let scratch = tempfile::tempdir().expect("it can be created");
     run_local(async {
         let mut hosted = Hosted::load(scratch.path()).await;
@@ -144,10 +144,7 @@ fn changed_code_is_reported_until_it_is_restored() {
             let Event::WorkerAvailable(Err(reason)) = hosted.event().await else {
                 panic!("no report")
             };
-            assert!(
-                reason.to_string().contains("fake: 1 when this replica started, 2 now"),
-                "{reason}"
-            );
+            assert!(reason.to_string().contains("fake: 1 needed, 2 found"), "{reason}");
         }
         std::fs::remove_file(&changed).expect("it exists");
         while let Event::WorkerAvailable(found) = hosted.event().await {
@@ -289,7 +286,7 @@ fn invalid_state_is_refused_and_the_next_one_is_restored() {
 fn load_errors_say_why() {
     run_local(async {
         let why = |spec| async move {
-            Worker::load(spec, Inbox::default()).await.err().unwrap().to_string()
+            Worker::from_local_files(spec, Inbox::default()).await.err().unwrap().to_string()
         };
         assert_eq!(why(spec("fake.Missing")).await, "there is no class Missing in fake");
         let died = why(spec("fake.Dies")).await;
@@ -298,7 +295,7 @@ fn load_errors_say_why() {
         slow.load_timeout = Duration::from_millis(200);
         assert!(why(slow).await.starts_with("fake.Hangs did not load within 200ms"));
         let mut absent = spec("fake.Any");
-        absent.command = vec!["/nonexistent/python".into()];
+        absent.commands = vec![vec!["/nonexistent/python".into()]];
         assert!(why(absent).await.starts_with("/nonexistent/python can't be started"));
     });
 }

@@ -1,0 +1,107 @@
+//! The code of the hosted classes. It is part of the replicated state, so the log determines which
+//! code runs each call. The module `upgrades` describes how it changes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::error::ExternalError;
+use crate::fingerprint::Fingerprint;
+use crate::object::Interface;
+use crate::value::{Arguments, Value};
+
+/// Source files by their relative paths, such as `shop/rules.py`. Together they have at most
+/// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).
+pub type Sources = BTreeMap<String, Bytes>;
+
+/// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Code {
+    /// The hosted classes. If the default object is hosted, its class comes first.
+    pub interfaces: Vec<Interface>,
+    /// Identifies the sources, and the Python and packages that each host must provide.
+    pub fingerprint: Fingerprint,
+    /// The files from which workers import the classes.
+    pub sources: Sources,
+}
+
+impl Code {
+    /// Returns the names of the classes, each as `module.Class`.
+    #[must_use]
+    pub fn classes(&self) -> Vec<String> {
+        self.interfaces.iter().map(|interface| interface.class.clone()).collect()
+    }
+
+    /// Encodes the code as an argument or a result.
+    #[must_use]
+    pub fn to_value(&self) -> Value {
+        Value::Bytes(postcard::to_stdvec(self).expect("encoding into memory can't fail"))
+    }
+
+    /// Decodes the result of [`Code::to_value`]; `None` for any other value.
+    #[must_use]
+    pub fn from_value(value: &Value) -> Option<Self> {
+        let Value::Bytes(bytes) = value else { return None };
+        postcard::from_bytes(bytes).ok()
+    }
+
+    /// Returns the arguments of a call of [`UPGRADE`](crate::protocol::UPGRADE) that installs this
+    /// code. The upgrade is aborted if it takes longer than `timeout`.
+    #[must_use]
+    pub fn upgrade_arguments(&self, timeout: Duration) -> Arguments {
+        let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
+        Arguments { positional: vec![self.to_value(), Value::Int(timeout_ms)], keyword: Vec::new() }
+    }
+
+    /// Whether all read-only methods of `old` are read-only here, too.
+    pub(crate) fn keeps_read_only_methods(&self, old: &Self) -> bool {
+        old.interfaces.iter().zip(&self.interfaces).all(|(old, new)| {
+            old.methods.iter().all(|method| !method.read_only || new.is_read_only(&method.name))
+        })
+    }
+}
+
+/// Identifies an upgrade: the number of the step that began it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeId(pub u64);
+
+/// The conversion of all hosted objects to new code. Its result depends only on these fields and on
+/// the objects, so it is the same on all replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Migration {
+    /// The id of the upgrade. It seeds the random numbers of the migration.
+    pub id: UpgradeId,
+    /// The time at which the upgrade began, milliseconds since 1970.
+    pub time_ms: u64,
+    /// The [log time](crate::object::Step::clock_ms) at which it began.
+    pub clock_ms: u64,
+    /// The new code.
+    pub code: Arc<Code>,
+    /// How long the migration may take.
+    pub timeout: Duration,
+}
+
+/// Why an upgrade was refused or aborted. The cluster continues with its old code.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the text of each variant describes it")]
+pub enum UpgradeError {
+    #[error("the request does not contain code for the classes of this cluster")]
+    InvalidRequest,
+    #[error("another upgrade is in progress: wait until it has ended")]
+    InProgress,
+    #[error("the upgrade failed on {0}: {1}")]
+    MigrationFailed(SocketAddr, ExternalError),
+    #[error("{0} did not migrate its objects in time: raise --timeout")]
+    TimedOut(SocketAddr),
+    #[error("an upgrade needs a majority of the replicas with objects: see `concoord status`")]
+    NoMajority,
+    #[error("too many calls waited for the upgrade: try again under less load")]
+    TooManyCalls,
+    #[error("the operator has cancelled the upgrade, or has lost the connection")]
+    Cancelled,
+}

@@ -1,0 +1,180 @@
+"""Imports hosted classes from the source files in the replicated state.
+
+The first replica of a cluster, and `concoord upgrade`, collect these files: each `.py` file that
+the import of a class can reach below the folder of that class, or below the current folder. All
+other workers get them from their replica, and ignore the `.py` files in these folders.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import importlib.util
+import linecache
+import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from concoord._concoord import SOURCE_BYTES_MAX
+from concoord._fingerprint import Packages, is_standard
+from concoord._load import LoadError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from types import CodeType
+
+INSTALL_FOLDERS = ("site-packages", "dist-packages")
+
+
+class Importer:
+    """A finder for `sys.meta_path` that imports modules from `sources`."""
+
+    def __init__(self, classes: Iterable[str], sources: dict[str, bytes] | None) -> None:
+        """Use these files, by their relative paths. With `None`, collect those of this host."""
+        self.sources = sources or {}
+        self._is_collecting = sources is None
+        self._packages = Packages()
+        self._roots = {Path.cwd()}
+        for name in classes:
+            spec = self._find_on_host(name.partition(".")[0], None)
+            self._roots.update(_folders_of(spec))
+
+    def find_spec(self, name: str, path: Sequence[str] | None, _: Any = None) -> ModuleSpec | None:
+        """Find a module, as `importlib.abc.MetaPathFinder` does."""
+        if name.partition(".")[0] == "concoord":
+            return None
+        on_host = self._find_on_host(name, path)
+        replicated_file = self._replicated_file(on_host)
+        if replicated_file and self._is_collecting:
+            self._collect(*replicated_file)
+        for file in _files_of(name):
+            if file in self.sources:
+                return self._spec(name, file, on_host)
+        # A folder without `__init__.py` is a namespace package.
+        folder = name.replace(".", "/") + "/"
+        if (on_host is None or replicated_file) and any(
+            file.startswith(folder) for file in self.sources
+        ):
+            return ModuleSpec(name, None, is_package=True)
+        if replicated_file:
+            # Other hosts may lack this file, or have another version of it.
+            message = f"No module named '{name}' in the cluster's code"
+            raise ModuleNotFoundError(message, name=name)
+        return on_host
+
+    def finish(self) -> None:
+        """Stop collecting. First add the files that methods import when they are called."""
+        scanned: set[str] = set()
+        while self._is_collecting and (files := self.sources.keys() - scanned):
+            scanned |= files
+            for file in files:
+                for name in _imports(file, self.sources[file]):
+                    self._collect_without_import(name)
+        self._is_collecting = False
+        size = sum(len(file) + len(text) for file, text in self.sources.items())
+        if size > SOURCE_BYTES_MAX:
+            largest = max(self.sources, key=lambda file: len(self.sources[file]))
+            message = (
+                f"the class imports {size} bytes of source files, but the limit is "
+                f"{SOURCE_BYTES_MAX}: install large modules, such as {largest}, as a package"
+            )
+            raise LoadError(message)
+
+    def _find_on_host(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+        finders = [it for it in sys.meta_path if it is not self and hasattr(it, "find_spec")]
+        return next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
+
+    def _replicated_file(self, spec: ModuleSpec | None) -> tuple[Path, str] | None:
+        """Return the folder and the relative path of a module, if the cluster must store it."""
+        if spec is None or spec.origin is None:
+            return None
+        for root in self._roots:
+            for file in _files_of(spec.name):
+                if str(root / file) == spec.origin and self._is_replicated(root, file):
+                    return root, file
+        return None
+
+    def _is_replicated(self, root: Path, file: str) -> bool:
+        path = root / file
+        if root.name in INSTALL_FOLDERS or is_standard(str(path)) or not path.is_file():
+            return False
+        return self._packages.owner(str(path)) is None
+
+    def _collect(self, root: Path, file: str) -> None:
+        if file not in self.sources:
+            self.sources[file] = (root / file).read_bytes()
+
+    def _collect_without_import(self, name: str) -> None:
+        top, *rest = name.split(".")
+        spec = None if top == "concoord" else self._find_on_host(top, None)
+        if replicated_file := self._replicated_file(spec):
+            self._collect(*replicated_file)
+        # Look only into folders that a finder has accepted: others may belong to another user.
+        if spec is None or not spec.submodule_search_locations:
+            return
+        for root in self._roots.intersection(_folders_of(spec)):
+            for end in range(1, len(rest) + 1):
+                for file in _files_of(".".join([top, *rest[:end]])):
+                    if self._is_replicated(root, file):
+                        self._collect(root, file)
+
+    def _spec(self, name: str, file: str, on_host: ModuleSpec | None) -> ModuleSpec:
+        # `__file__` and `__path__` are those on this host, if there are any: data files and
+        # extension modules are not replicated.
+        origin = (on_host.origin if on_host else None) or file
+        loader = _Loader(name, file, self.sources[file])
+        spec = ModuleSpec(name, loader, origin=origin)
+        spec.has_location = True
+        if file.endswith("/__init__.py"):
+            folders = on_host.submodule_search_locations if on_host else None
+            spec.submodule_search_locations = list(folders or ())
+        return spec
+
+
+class _Loader(SourceFileLoader):
+    """Loads a module from its text, without `__pycache__`."""
+
+    def __init__(self, name: str, file: str, text: bytes) -> None:
+        super().__init__(name, file)
+        self._text = text
+
+    def get_data(self, path: str) -> bytes:
+        return self._text if path == self.path else super().get_data(path)
+
+    def get_code(self, _: str) -> CodeType:
+        # Tracebacks use this cache. Without a modification time, it never checks the disk.
+        lines = [f"{line}\n" for line in importlib.util.decode_source(self._text).split("\n")]
+        linecache.cache[self.path] = (len(self._text), None, lines, self.path)
+        return compile(self._text, self.path, "exec", dont_inherit=True)
+
+
+def _files_of(name: str) -> tuple[str, str]:
+    """Return the relative paths that a module may have."""
+    stem = name.replace(".", "/")
+    return f"{stem}/__init__.py", f"{stem}.py"
+
+
+def _folders_of(spec: ModuleSpec | None) -> list[Path]:
+    """Return the folders in which a top-level module or package was found."""
+    if spec is None or spec.name == "concoord":
+        return []
+    files = [spec.origin] if spec.has_location and spec.origin else []
+    return [Path(path).parent for path in spec.submodule_search_locations or files]
+
+
+def _imports(file: str, text: bytes) -> Iterator[str]:
+    """Yield the modules that the import statements of a file may load."""
+    try:
+        tree = ast.parse(text, file)
+    except SyntaxError as error:
+        message = f"{file}, line {error.lineno}: {error.msg}"
+        raise LoadError(message) from error
+    package = ".".join(file.split("/")[:-1])
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            with contextlib.suppress(ImportError):
+                base = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
+                yield from (f"{base}.{alias.name}" for alias in node.names)

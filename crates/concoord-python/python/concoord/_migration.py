@@ -1,0 +1,56 @@
+"""Migrates the objects of an earlier version of a class, and checks that they fit the new one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from concoord import _traceback
+
+if TYPE_CHECKING:
+    from concoord._waits import Waits
+
+MIGRATE = "__concoord_migrate__"
+
+
+class MigrationError(Exception):
+    """The objects don't fit the new code. The message says why and what to do."""
+
+
+def migrate(instance: Any, name: str) -> None:
+    """Call the migration of the object with that name, if its class has one."""
+    try:
+        if hasattr(type(instance), MIGRATE):
+            getattr(instance, MIGRATE)()
+    except BaseException as error:
+        which = f"the {type(instance).__name__} object" + (f" {name!r}" if name else "")
+        message = f"{which} can't be migrated:\n{_traceback.user_text(error)}"
+        raise MigrationError(message) from error
+
+
+def check_attributes(old: Any, new: Any) -> None:
+    """Raise an error if the old object lacks an attribute that the new `__init__` sets."""
+    missing = [name for name in getattr(new, "__dict__", ()) if not hasattr(old, name)]
+    if missing:
+        message = (
+            f"existing objects of {type(old).__name__} lack the attribute '{missing[0]}', which "
+            f"__init__ now sets: set it in a method {MIGRATE}(self), too"
+        )
+        raise MigrationError(message)
+
+
+def check_waits(waits: Waits, objects: dict[Any, Any], *, can_wake: bool) -> None:
+    """Raise an error if a timer or a parked call would be lost."""
+    for timer in waits.timers:
+        if not hasattr(objects[timer.key], timer.method):
+            message = (
+                f"a timer will call '{timer.method}', which the new class lacks: keep that method, "
+                f"or cancel the timer in {MIGRATE}"
+            )
+            raise MigrationError(message)
+    if waits.has_parked and not can_wake:
+        message = "calls are waiting, so the new class needs a method with _concoord_command"
+        raise MigrationError(message)
+    # A migration is not a step of the log, so it can't deliver replies.
+    if waits.take_ended():
+        message = f"{MIGRATE} can't wake calls: do that in a method that call_later(0, ...) calls"
+        raise MigrationError(message)

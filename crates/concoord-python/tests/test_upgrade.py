@@ -1,0 +1,400 @@
+"""`concoord upgrade`, and replicas that run the code of their cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+
+import concoord
+
+FIRST = """
+import os
+
+import concoord
+from concoord.threadingobject.dlock import DLock
+
+class Ledger:
+    def __init__(self):
+        self.items, self.lock = [], DLock()
+
+    def add(self, item):
+        self.items.append(item)
+        return len(self.items)
+
+    @concoord.readonly
+    def all(self):
+        return self.items
+
+    def fee(self):
+        return 1 // 0
+
+    def add_later(self, seconds):
+        concoord.call_later(seconds, "ring")
+
+    def ring(self):
+        self.add("timer")
+
+    def acquire(self, _concoord_command):
+        return self.lock.acquire(_concoord_command)
+
+    def release(self, _concoord_command):
+        return self.lock.release(_concoord_command)
+
+    def python(self):
+        import sys
+        return sys.version_info.minor
+"""
+FIXED = FIRST.replace("1 // 0", "1")
+
+
+def with_method(signature: str, *lines: str, source: str = FIXED) -> str:
+    return f"{source}\n    def {signature}:\n" + "".join(f"        {line}\n" for line in lines)
+
+
+def with_migration(*lines: str, source: str = FIXED) -> str:
+    return with_method("__concoord_migrate__(self)", *lines, source=source)
+
+
+def until(is_done) -> None:
+    end = time.monotonic() + 60
+    while not is_done():
+        assert time.monotonic() < end
+        time.sleep(0.05)
+
+
+class Site:
+    """Durable replicas, each in its own folder, and the folder of a developer."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.host = Cluster().host
+        self.processes: dict[int, subprocess.Popen[str]] = {}
+
+    def address(self, *numbers: int) -> str:
+        return ",".join(f"{self.host}:{14000 + number}" for number in numbers or self.processes)
+
+    def write(self, where: object, source: str, name: str = "ledger.py") -> None:
+        file = self.folder / str(where) / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(source)
+
+    def command(self, where: object, *words: str, stderr=subprocess.PIPE):
+        folder = self.folder / str(where)
+        folder.mkdir(exist_ok=True)
+        command = [sys.executable, "-m", "concoord", *words]
+        return subprocess.Popen(
+            command, cwd=folder, stdout=subprocess.PIPE, stderr=stderr, text=True
+        )
+
+    def launch(self, number: int, *options: str, words=("replica",)) -> None:
+        place = ["-w", "-a", self.host, "-p", str(14000 + number)]
+        with (self.folder / f"{number}.log").open("a") as log:
+            self.processes[number] = self.command(number, *words, *place, *options, stderr=log)
+
+    def start(self, number: int, *options: str, words=("replica",)) -> None:
+        self.launch(number, *options, words=words)
+        assert "connected" in self.processes[number].stdout.readline(), self.log(number)
+
+    def form(self, size: int) -> None:
+        """Start a cluster. Only the first replica has the class."""
+        self.write(0, FIRST)
+        self.start(0, "-o", "ledger.Ledger")
+        for number in range(1, size):
+            self.start(number, "-b", self.address(0))
+
+    def kill(self, *numbers: int) -> None:
+        for number in numbers or list(self.processes):
+            with self.processes.pop(number) as process:
+                process.kill()
+
+    def log(self, number: int) -> str:
+        return (self.folder / f"{number}.log").read_text()
+
+    def begin_upgrade(self, source: str, *options: str):
+        self.write("dev", source)
+        return self.command("dev", "upgrade", "ledger.Ledger", "-b", self.address(), *options)
+
+    def upgrade(self, source: str, *options: str, code: int = 0) -> str:
+        process = self.begin_upgrade(source, *options)
+        output = "".join(process.communicate(timeout=60))
+        assert process.returncode == code, output
+        return output
+
+    def has_equal_digests(self) -> bool:
+        output, _ = self.command("dev", "status", "--json", "-b", self.address()).communicate()
+        digests = [member.get("digest") for member in json.loads(output or "{}").get("members", [])]
+        return len(digests) == len(self.processes) and len(set(digests)) == 1 and all(digests)
+
+    @contextlib.contextmanager
+    def under_load(self):
+        """Call from four threads. No call may fail, and each must take effect exactly once."""
+        stop, items, positions = threading.Event(), itertools.count(), {}
+
+        def add(address: str) -> None:
+            with concoord.connect(address) as ledger:
+                while not stop.wait(0.01):
+                    item = next(items)
+                    positions[item] = ledger.add(item)
+                    assert len(ledger.all()) >= positions[item]
+
+        with ThreadPoolExecutor() as threads, concoord.connect(self.address()) as ledger:
+            callers = [threads.submit(add, self.address()) for _ in range(4)]
+            try:
+                until(lambda: positions)
+                yield ledger
+            finally:
+                stop.set()
+            for caller in callers:
+                caller.result()
+            assert ledger.all() == sorted(positions, key=positions.get)
+        until(self.has_equal_digests)
+        assert not any("diverged" in self.log(number) for number in self.processes)
+
+
+@pytest.fixture
+def site(tmp_path: Path):
+    site = Site(tmp_path)
+    yield site
+    site.kill()
+
+
+def test_class_changes_under_load_without_a_failed_call(site: Site) -> None:
+    site.form(3)
+    with site.under_load() as ledger:
+        # A fix.
+        site.upgrade(FIXED)
+        assert ledger.fee() == 1
+
+        # A new method. `all` is no longer read-only.
+        site.upgrade(with_method("new(self)", "return 2").replace("@concoord.readonly", ""))
+        with concoord.connect(site.address()) as new:
+            assert new.new() == 2
+
+        # A new attribute. The migration runs once, even if the command is repeated.
+        priced = FIRST.replace("1 // 0", "self.price")
+        migrated = with_migration("self.price = getattr(self, 'price', 0) + 3", source=priced)
+        site.upgrade(migrated)
+        assert "already runs" in site.upgrade(migrated)
+        assert ledger.fee() == 3
+
+        # A migration that fails on one replica.
+        line = "self.price = {'0': 4, '1': 4}[os.getcwd()[-1]]"
+        failing = with_migration(line, source=priced)
+        output = site.upgrade(failing, code=8)
+        place = f'File "ledger.py", line {len(failing.splitlines())}'
+        for part in [f"failed on {site.address(2)}", place, line, "KeyError: '2'"]:
+            assert part in output
+        assert ledger.fee() == 3
+
+        # A new helper module.
+        site.write("dev", "FEE = 5\n", "tariff/fees.py")
+        site.upgrade(with_method("fee(self)", "from tariff import fees", "return fees.FEE"))
+        assert ledger.fee() == 5
+
+        # The first version again.
+        site.upgrade(FIRST)
+        with pytest.raises(ZeroDivisionError):
+            ledger.fee()
+
+
+def test_parked_calls_timers_watches_and_locks_survive(site: Site) -> None:
+    site.form(1)
+    with (
+        ThreadPoolExecutor() as threads,
+        concoord.connect(site.address()) as holder,
+        concoord.connect(site.address()) as waiter,
+    ):
+        changes = holder.watch()
+        holder.acquire()
+        waiting = threads.submit(waiter.acquire)
+        next(changes), next(changes)
+        holder.add_later(3600)
+        assert "a timer will call 'ring'" in site.upgrade(FIXED.replace("ring", "bell"), code=8)
+        site.upgrade(with_migration("self.add_later(0)"))
+        until(lambda: holder.all() == ["timer"])
+        # The first timer still exists.
+        assert "a timer will call 'ring'" in site.upgrade(FIXED.replace("ring", "bell"), code=8)
+        assert not waiting.done()
+        holder.release()
+        waiting.result(30)
+        assert "add_later" in repr(next(changes))
+        assert "release" in repr(next(changes))
+
+
+def test_failed_upgrades_leave_the_old_class_running(site: Site) -> None:
+    site.form(1)
+    endless = with_migration("print('migrating')", "while True: pass")
+    with site.under_load() as ledger:
+        with site.begin_upgrade(endless) as command:
+            until(lambda: "migrating" in site.log(0))
+            command.send_signal(signal.SIGINT)
+            command.communicate()
+        until(lambda: "has cancelled the upgrade" in site.log(0))
+        assert "in time" in site.upgrade(endless, "--timeout", "1", code=8)
+        assert "SyntaxError" in site.upgrade(FIXED + "(", code=4)
+        assert "would change ledger.py" in site.upgrade(FIXED, "--dry-run")
+        for source, reason in [
+            (with_migration("os._exit(1)"), "crashed during the migration"),
+            (with_migration("self.items = lambda: 0"), "can't be saved"),
+            (with_migration("open('file', 'w')"), "NonDeterministicError"),
+            (FIXED.replace("DLock()", "DLock(); self.new = 1"), "lack the attribute 'new'"),
+        ]:
+            assert reason in site.upgrade(source, code=8)
+        with pytest.raises(ZeroDivisionError):
+            ledger.fee()
+
+
+def test_restarted_replica_runs_the_code_of_the_cluster(site: Site) -> None:
+    site.form(1)
+    site.kill()
+    site.write(0, "# Other lines.\n" * 3 + FIXED)
+    site.start(0, "-o", "ledger.Ledger")
+    assert "`concoord upgrade ledger.Ledger` switches" in site.log(0)
+    with concoord.connect(site.address()) as ledger, pytest.raises(ZeroDivisionError) as raised:
+        ledger.fee()
+    assert "return 1 // 0" in str(raised.value.__cause__)
+
+    site.upgrade(with_migration("self.add('migrated')"))
+    site.kill()
+    site.write(0, "(")
+    site.start(0, "-o", "ledger.Ledger")
+    with concoord.connect(site.address()) as ledger:
+        assert (ledger.fee(), ledger.all()) == (1, ["migrated"])
+
+
+def test_replica_that_missed_upgrades_migrates_or_installs_the_state(site: Site) -> None:
+    site.form(3)
+    with site.under_load():
+        for failing in ["none", "2"]:
+            site.kill(2)
+            site.upgrade(with_migration(f"assert not os.getcwd().endswith('{failing}')"))
+            site.start(2, "-b", site.address(0))
+        until(lambda: "restarts as a new member" in site.log(2))
+
+
+def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
+    site.form(1)
+    with concoord.connect(site.address()) as ledger:
+        ledger.add("saved")
+    site.command("dev", "snapshot", "save", "../backup", "-b", site.address()).communicate()
+    site.kill()
+    restore = ("snapshot", "restore", "../backup")
+    site.start(1, words=restore)
+    site.write(2, with_migration("self.add('migrated')"))
+    site.start(2, "-o", "ledger.Ledger", words=restore)
+    with concoord.connect(site.address(1)) as old, concoord.connect(site.address(2)) as new:
+        assert (old.all(), new.all(), new.fee()) == (["saved"], ["saved", "migrated"], 1)
+    site.write(3, with_migration("raise KeyError"))
+    site.launch(3, "-o", "ledger.Ledger", words=restore)
+    assert site.processes[3].wait(60) == 1
+    assert "raise KeyError" in site.log(3)
+
+
+def test_timer_does_not_overtake_a_call_that_waits_for_an_upgrade(site: Site) -> None:
+    site.form(1)
+    # The migration sets a timer, and ends after that is due.
+    lines = ["print('migrating')", "self.add_later(8)", "while not os.path.exists('go'): pass"]
+    with (
+        concoord.connect(site.address()) as ledger,
+        site.begin_upgrade(with_migration(*lines)) as command,
+    ):
+        until(lambda: "migrating" in site.log(0))
+        threading.Timer(8, site.write, [0, "", "go"]).start()
+        ledger.add("call")
+        command.communicate()
+        until(lambda: len(ledger.all()) == 2)
+        assert ledger.all() == ["call", "timer"]
+
+
+def test_class_can_get_its_own_snapshot_format(site: Site) -> None:
+    site.form(1)
+    source = with_method("__concoord_snapshot__(self)", "return self.items")
+    source = with_method("__concoord_restore__(self, items)", "self.items = items", source=source)
+    with site.under_load():
+        site.upgrade(source)
+
+
+def test_state_with_sets_is_saved_after_an_upgrade(site: Site) -> None:
+    site.form(1)
+    site.upgrade(with_migration("self.seen = {1, 2}"))
+    until(lambda: not list(site.folder.glob("0/concoord-*/snapshot-1")))
+
+
+def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -> None:
+    site.form(2)
+    site.start(2, "--witness", "-b", site.address(0))
+    site.launch(3, "-b", site.address(2), "--python", "/bin/false")
+    assert site.processes[3].wait(60) == 1
+    assert "joined" not in site.log(3)
+    site.start(4, "-b", site.address(2))
+
+
+def other_pythons() -> dict[int, str]:
+    """Return the installed interpreters that the package supports, by their minor version."""
+    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
+    found = {}
+    for minor in sorted(set(range(10, 20)) - {sys.version_info.minor}):
+        name = f"python3.{minor}"
+        for python in filter(None, [*pyenv.glob(f"versions/*/bin/{name}"), shutil.which(name)]):
+            if subprocess.run([python, "-V"], capture_output=True, check=False).returncode == 0:
+                found[minor] = str(python)
+                break
+    return found
+
+
+def test_python_changes_one_host_after_the_other(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pythons = other_pythons()
+    if not pythons:
+        pytest.skip("only one version of Python is installed")
+    # The extension module works with all of them.
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "lib" / "concoord").symlink_to(Path(concoord.__file__).parent)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "lib"))
+
+    def restart_each(*pythons: str) -> None:
+        for number in range(3):
+            site.kill(number)
+            site.start(number, "-b", site.address(), *(f"--python={each}" for each in pythons))
+
+    site.form(3)
+    with site.under_load() as ledger:
+        newest = pythons[max(pythons)]
+        assert f"Python: 3.{max(pythons)} needed" in site.upgrade(FIRST, "--python", newest, code=8)
+        restart_each(sys.executable, *pythons.values())
+        for minor, python in pythons.items():
+            site.upgrade(FIRST, "--python", python)
+            assert ledger.python() == minor
+        until(lambda: all(saved_pythons(site, n) == {f"3.{max(pythons)}"} for n in range(3)))
+        restart_each(newest)
+        assert "this would switch Python from" in site.upgrade(FIXED, code=8)
+
+
+def saved_pythons(site: Site, number: int) -> set[str]:
+    """Return the version of Python in the latest snapshot of a replica, if it can be read."""
+    files = site.folder.glob(f"{number}/concoord-*/snapshot-*[0-9]")
+    latest = max(files, key=lambda file: int(file.name.removeprefix("snapshot-")))
+    output, _ = site.command("dev", "snapshot", "show", "--json", str(latest)).communicate()
+    return {json.loads(output)["code"]["Python"]} if output else set()
+
+
+def test_check_command_exits_with_14_for_findings(site: Site) -> None:
+    for source, code in [(FIXED, 0), (with_method("pid(self)", "return os.getpid()"), 14)]:
+        site.write("dev", source.replace("sys.version_info.minor", "0"))
+        process = site.command("dev", "check", "ledger.Ledger")
+        output = process.communicate()
+        assert process.returncode == code, output

@@ -1,0 +1,145 @@
+//! `concoord upgrade`: switches a running cluster to the code in the local files.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value};
+use concoord_core::code::Code;
+use concoord_core::protocol::{GET_CODE, UPGRADE};
+use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use super::cluster_options::ClusterOptions;
+use super::exit::{Exit, Failure};
+use super::output::{note, say_result};
+use super::{python, runtime, seconds};
+use crate::config::WorkerSpec;
+use crate::inbox::Inbox;
+use crate::worker::Worker;
+
+/// How long the cluster may take to answer, besides the time of the migration.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(super) struct Options {
+    /// A class that the cluster hosts, such as booking.Booking; all its classes change together
+    class: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Only show which files and packages differ from those of the cluster
+    #[arg(long)]
+    dry_run: bool,
+    /// Abort the upgrade if calls have waited for so many seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "20")]
+    timeout: Duration,
+    /// The Python whose version and packages the cluster is to use
+    #[arg(long)]
+    python: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
+    let class = &options.class;
+    let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let old = cluster_code(&client, class)?;
+    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    let new = local_code(WorkerSpec::python(&[python], old.classes()))?;
+
+    let changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
+    let switches: Vec<String> =
+        changed.iter().filter_map(|name| switch(name, &old, &new)).collect();
+    // A command in an outdated environment must not revert Python or a package by accident.
+    if !switches.is_empty() && options.python.is_none() && !options.dry_run {
+        let text = format!(
+            "this would switch {}: run the command in the cluster's environment, or confirm the \
+             switch by naming the new one with --python",
+            switches.join(", ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let names =
+        changed.iter().map(|name| switch(name, &old, &new).unwrap_or_else(|| (*name).into()));
+    let names = names.collect::<Vec<_>>().join(", ");
+    let text = if changed.is_empty() {
+        format!("the cluster already runs this version of {class}")
+    } else if options.dry_run {
+        format!("an upgrade would change {names}")
+    } else {
+        note(format!("Changing {names}. Calls wait while the replicas migrate their objects."));
+        let started = Instant::now();
+        upgrade(&client, &new, options.timeout)?;
+        format!("upgraded {class} in {:.1} s", started.elapsed().as_secs_f64())
+    };
+    let is_upgraded = !changed.is_empty() && !options.dry_run;
+    say_result(options.json, &json!({ "changed": changed, "upgraded": is_upgraded }), &text);
+    Ok(())
+}
+
+/// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`. Returns `None`
+/// for a source file, and for a package that only one version imports.
+fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
+    let from = old.fingerprint.get(name).filter(|_| !new.sources.contains_key(name))?;
+    Some(format!("{name} from {from} to {}", new.fingerprint.get(name)?))
+}
+
+/// Returns the code that the cluster runs. It must contain that class.
+fn cluster_code(client: &Client, class: &String) -> Result<Code, Failure> {
+    let code = Code::from_value(&client.call(GET_CODE, &Arguments::default())?);
+    let code = code.ok_or_else(|| Failure::failed("the cluster's code can't be decoded"))?;
+    let text = match code.classes().as_slice() {
+        classes if classes.contains(class) => return Ok(code),
+        [] => format!("this cluster does not host {class}: name its cluster with -b"),
+        classes => format!(
+            "this cluster hosts {}, not {class}: use exactly that name",
+            classes.join(" and ")
+        ),
+    };
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
+fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
+    runtime()?.block_on(async {
+        match Worker::from_local_files(spec, Inbox::default()).await {
+            Ok(worker) => Ok(Arc::clone(worker.code())),
+            Err(error) => Err(Failure::new(Exit::Object, error)),
+        }
+    })
+}
+
+/// Requests the upgrade and waits for its end. Ctrl-C cancels it.
+fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failure> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+    }
+    let result = client.call_as(
+        &CallOptions::default(),
+        UPGRADE,
+        &code.upgrade_arguments(timeout),
+        timeout.saturating_add(ANSWER_TIMEOUT),
+        &mut || interrupted.load(Ordering::Relaxed),
+    );
+    let Err(error) = result else { return Ok(()) };
+    if let Error::Raised(exception) = &error
+        && let [Value::Str(reason)] = exception.args.as_slice()
+    {
+        let text = format!("{reason}\nThe cluster continues with its previous code.");
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    if error == Error::Interrupted {
+        let text = "asked the cluster to cancel; --dry-run shows whether it had already switched";
+        return Err(Failure::new(Exit::Unknown, text));
+    }
+    let mut failure = Failure::from(error);
+    if failure.exit == Exit::Unknown {
+        failure.message += ". --dry-run shows whether the cluster has switched";
+    }
+    Err(failure)
+}

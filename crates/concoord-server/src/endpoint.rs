@@ -1,0 +1,68 @@
+//! The network endpoint of a replica.
+
+use std::io;
+use std::rc::Rc;
+
+use tokio::net::TcpListener;
+
+use crate::RunError;
+use crate::access::{AuditLog, Authenticator, ReplicaKeys};
+use crate::clients::Clients;
+use crate::config::ReplicaConfig;
+use crate::dialer::Dialer;
+use crate::dns_publishers::DnsPublishers;
+use crate::inbox::Inbox;
+use crate::listener::{Acceptor, Listener};
+use crate::peers::Peers;
+use crate::replica_handle::ReplicaHandle;
+use crate::task::Task;
+
+/// The sockets, keys and DNS records of a replica. They outlive its incarnations.
+pub(crate) struct Endpoint {
+    listener: Rc<Listener>,
+    keys: Rc<ReplicaKeys>,
+    pub(crate) audit: Rc<AuditLog>,
+    pub(crate) dns: Rc<DnsPublishers>,
+}
+
+impl Endpoint {
+    pub(crate) fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
+        let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
+        let listener = Rc::new(Listener::new(tcp, metrics, config.advertise)?);
+        let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise)?);
+        let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
+        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })
+    }
+
+    /// Connects an incarnation to the network. The task accepts connections.
+    pub(crate) fn attach(
+        &self,
+        replica: &ReplicaHandle,
+        inbox: &Inbox,
+    ) -> io::Result<(Rc<Clients>, Peers, Task)> {
+        let Self { listener, keys, audit, dns } = self;
+        let authenticator =
+            Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
+        let first_id = getrandom::u64().map_err(io::Error::other)? >> 1;
+        let clients = Rc::new(Clients::new(
+            first_id,
+            replica.clone(),
+            inbox.clone(),
+            dns.clone(),
+            keys.clone(),
+            audit.clone(),
+        ));
+        let source = listener.local_addr()?.ip();
+        let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
+        let peers = Peers::new(dialer, replica.clone(), inbox.clone());
+        let acceptor = Rc::new(Acceptor {
+            listener: listener.clone(),
+            keys: keys.clone(),
+            authenticator,
+            audit: audit.clone(),
+            clients: clients.clone(),
+            peers: peers.incoming(),
+        });
+        Ok((clients, peers, Task::spawn(acceptor.run())))
+    }
+}

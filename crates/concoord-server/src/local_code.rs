@@ -1,0 +1,99 @@
+//! The classes in the files of this host, as `-o` names them.
+//!
+//! A new cluster starts with them, and a backup is migrated to them. A replica of an existing cluster
+//! runs the cluster's code instead, and only reports a difference.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use concoord_core::code::Code;
+use concoord_core::durable::Snapshot;
+use concoord_core::object::Interface;
+use concoord_core::objects;
+use concoord_core::replica::Hosting;
+use concoord_core::snapshot::SnapshotMetadata;
+
+use crate::config::ObjectSpec;
+use crate::inbox::Inbox;
+use crate::worker::{LoadError, MigratedProcess, Worker};
+
+/// Why a cluster can't start from a backup.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("the backup is of {0}, not of {1}: name the same classes with -o, or omit -o")]
+    OtherClasses(String, String),
+    #[error(transparent)]
+    Invalid(#[from] concoord_core::error::RestoreError),
+    #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
+    Migration(#[from] LoadError),
+}
+
+/// Loads the classes. Returns the worker if there is one. `has_cluster`: the replica gets the code
+/// from its data folder or from other members, so it does not need the files.
+pub(crate) async fn load(
+    object: &ObjectSpec,
+    has_cluster: bool,
+    inbox: &Inbox,
+) -> Result<(Hosting, Option<Worker>), LoadError> {
+    let hosting = match objects::built_in(&object.class) {
+        Some(built_in) if !object.witness => Hosting::native(built_in),
+        _ => {
+            Hosting::without_code(Interface { class: object.class.clone(), ..Interface::default() })
+        }
+    };
+    if object.witness || object.worker.classes.is_empty() {
+        return Ok((hosting, None));
+    }
+    match Worker::from_local_files(object.worker.clone(), inbox.clone()).await {
+        Ok(worker) => Ok((Hosting { code: Arc::clone(worker.code()), ..hosting }, Some(worker))),
+        Err(error) if has_cluster => {
+            tracing::warn!("this replica runs the cluster's code, and ignores its own: {error}");
+            Ok((hosting, None))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Tells the operator how to switch, if the cluster runs other code than the local one.
+pub(crate) fn report_difference(local: &Code, cluster: &Code) {
+    let Some(Interface { class, .. }) = local.interfaces.first() else { return };
+    let hosted = cluster.classes();
+    if let Some(unknown) = local.classes().iter().find(|class| !hosted.contains(class)) {
+        tracing::warn!("-o {unknown} has no effect: classes can't be added to an existing cluster");
+    } else if local.fingerprint != cluster.fingerprint {
+        let names = Vec::from_iter(local.fingerprint.differing(&cluster.fingerprint)).join(", ");
+        tracing::warn!(
+            "the code on this host differs from the cluster's ({names}). This replica runs the \
+             cluster's version. If the local one is newer, `concoord upgrade {class}` switches to it"
+        );
+    }
+}
+
+/// Returns the snapshot of a backup. If `-o` names hosted classes whose code differs from that in
+/// the backup, migrates the objects first.
+pub(crate) async fn migrate_backup(
+    (metadata, mut snapshot): (SnapshotMetadata, Snapshot),
+    object: &ObjectSpec,
+    local: &Arc<Code>,
+) -> Result<Snapshot, BackupError> {
+    if metadata.class != object.class {
+        return Err(BackupError::OtherClasses(metadata.class, object.class.clone()));
+    }
+    let saved = snapshot.summary()?.code;
+    if local.interfaces.is_empty() {
+        return Ok(snapshot);
+    }
+    if local.classes() != saved.classes() {
+        let [saved, local] = [&saved, local]
+            .map(|code| format!("the Python classes ({})", code.classes().join(", ")));
+        return Err(BackupError::OtherClasses(saved, local));
+    }
+    if local.fingerprint != saved.fingerprint {
+        tracing::info!("migrating the backup to the code on this host");
+        let migration = snapshot.replace_code(Arc::clone(local))?;
+        let state = ready(Ok(snapshot.object.take().unwrap_or_default()));
+        snapshot.object =
+            Some(MigratedProcess::run(&object.worker, &migration, state).await?.state);
+    }
+    Ok(snapshot)
+}
