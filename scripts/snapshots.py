@@ -77,6 +77,16 @@ class Replicas:
         return int(status.split("VmHWM:")[1].split()[0]) // 1024
 
 
+def fill(store: object, size: int) -> None:
+    """Add values until the state has that many bytes."""
+    value = min(VALUE_BYTES, size)
+    left = size // value
+    while left:
+        part = min(left, 20_000)
+        store.grow(part, value)
+        left -= part
+
+
 def measure(store: object, seconds: float, over: threading.Event | None = None) -> list[float]:
     """Call without a pause. Return the duration of each call in milliseconds, sorted."""
     times = []
@@ -121,12 +131,7 @@ def bench(name: str, size: int, replicas: int, seconds: float, count: int) -> li
         contextlib.closing(Replicas(replicas)) as running,
         concoord.connect(running.addresses[0]) as store,
     ):
-        value = min(VALUE_BYTES, size)
-        left = size // value
-        while left:
-            part = min(left, 20_000)
-            store.grow(part, value)
-            left -= part
+        fill(store, size)
         measure(store, 1)
         alone = measure(store, seconds)
         over, took = threading.Event(), []
