@@ -1,9 +1,10 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo test test-long sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo test test-upgrade test-long sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
 	@echo 'make test                       all checks and tests that this machine has the tools for'
+	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
 	@echo 'make test-long                  make sim and make torture'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, 40 minutes'
@@ -19,6 +20,9 @@ demo:
 
 test:
 	@scripts/test
+
+test-upgrade:
+	@scripts/test upgrade
 
 test-long: sim torture
 

@@ -11,13 +11,13 @@ mod clock;
 mod liveness;
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tracing::Level;
 
 use self::clock::Clock;
 pub(crate) use self::liveness::Liveness;
+use crate::address::Address;
 use crate::call::ConnectionId;
 use crate::durable::Snapshot;
 use crate::entry::Times;
@@ -35,12 +35,12 @@ pub(crate) enum Phase {
     /// Started without `-b`: before it creates a cluster, it waits for a greeting of a cluster that
     /// it belonged to.
     AwaitingGreeting { until: Option<Duration> },
-    /// Asks a cluster to add it.
+    /// Asks a cluster to add it. A founder may create one instead.
     Joining,
     /// A member, which may have been removed since.
     Joined,
     /// A member that asks the others to remove it. Then it joins again for this reason; without one
-    /// it stops.
+    /// it stops. A durable member that stops only transfers leadership.
     Leaving { rejoin: Option<RejoinReason> },
     /// After [`Action::Stop`] or [`Action::Restart`].
     Stopped,
@@ -84,7 +84,7 @@ pub(crate) struct Base {
 
 impl Base {
     pub(crate) fn new(config: Config, hosting: Hosting) -> Self {
-        let phase = if config.bootstrap.is_empty() {
+        let phase = if config.bootstrap.is_empty() && config.founders.is_empty() {
             Phase::AwaitingGreeting { until: None }
         } else {
             Phase::Joining
@@ -154,6 +154,15 @@ impl Base {
         }
     }
 
+    /// Returns the latest known address and settings of a member. After its restart they may differ
+    /// from those in the view.
+    pub(crate) fn latest<'a>(&'a self, member: &'a Member) -> &'a Member {
+        if member.id == self.id() {
+            return &self.config.member;
+        }
+        self.liveness.announced(member.id).unwrap_or(member)
+    }
+
     pub(crate) const fn is_witness(&self) -> bool {
         self.config.member.witness
     }
@@ -210,7 +219,7 @@ impl Base {
     }
 
     /// A connection to that address was accepted, or failed without a refusal.
-    pub(crate) fn not_refused(&mut self, address: SocketAddr) {
+    pub(crate) fn not_refused(&mut self, address: &Address) {
         for id in self.members_at(address) {
             self.liveness.not_refused(id);
         }
@@ -218,17 +227,14 @@ impl Base {
 
     /// A connection to that address has failed. `refused`: the host answered that nothing listens
     /// there. Returns the members that are now proven dead.
-    pub(crate) fn connection_failed(
-        &mut self,
-        address: SocketAddr,
-        refused: bool,
-    ) -> Vec<ReplicaId> {
+    pub(crate) fn connection_failed(&mut self, address: &Address, refused: bool) -> Vec<ReplicaId> {
         // Without an answer of the host, the replica may run behind a broken network.
         if !refused {
             self.not_refused(address);
             return Vec::new();
         }
-        if !self.config.refused_is_dead {
+        // A name may resolve to an outdated IP address, whose refusals prove nothing.
+        if !self.config.refused_is_dead || address.as_ip().is_none() {
             return Vec::new();
         }
         let now = self.now();
@@ -242,9 +248,12 @@ impl Base {
         dead
     }
 
-    fn members_at(&self, address: SocketAddr) -> Vec<ReplicaId> {
+    fn members_at(&self, address: &Address) -> Vec<ReplicaId> {
         let members = self.view().members.iter().map(|(member, _)| member);
-        members.filter(|member| member.address == address).map(|member| member.id).collect()
+        members
+            .filter(|member| self.latest(member).address == *address)
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Returns the voters that are missing for a quorum; `None` if there is one.
@@ -257,7 +266,7 @@ impl Base {
         let silent = others.filter(|voter| !self.is_reachable(voter.id));
         Some(MissingVoters {
             voters: view.voters().count(),
-            silent: silent.map(|voter| voter.address).collect(),
+            silent: silent.map(|voter| voter.address.clone()).collect(),
         })
     }
 
@@ -297,7 +306,7 @@ impl Base {
         self.actions.push(Action::Stop(reason));
     }
 
-    pub(crate) fn restart(&mut self, bootstrap: Vec<SocketAddr>, reason: String) {
+    pub(crate) fn restart(&mut self, bootstrap: Vec<Address>, reason: String) {
         self.phase = Phase::Stopped;
         self.actions.push(Action::Restart(bootstrap, reason));
     }

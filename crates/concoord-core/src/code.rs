@@ -2,7 +2,6 @@
 //! code runs each call. The module `upgrades` describes how it changes.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::address::Address;
 use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
 use crate::object::Interface;
@@ -95,9 +95,9 @@ pub enum UpgradeError {
     #[error("another upgrade is in progress: wait until it has ended")]
     InProgress,
     #[error("the upgrade failed on {0}: {1}")]
-    MigrationFailed(SocketAddr, ExternalError),
+    MigrationFailed(Address, ExternalError),
     #[error("{0} did not migrate its objects in time: raise --timeout")]
-    TimedOut(SocketAddr),
+    TimedOut(Address),
     #[error("an upgrade needs a majority of the replicas with objects: see `concoord status`")]
     NoMajority,
     #[error("too many calls waited for the upgrade: try again under less load")]

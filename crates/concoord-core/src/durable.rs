@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::code::Code;
 use crate::entry::EntryText;
+use crate::version::Version;
 use crate::view::{Change, ReplicaId, View};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -107,6 +108,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns the cluster version, which is the first byte of the state in all versions.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.state.first().copied().map(Version).unwrap_or_default()
+    }
+
     /// Returns a digest of the whole snapshot.
     #[must_use]
     pub fn digest(&self) -> u64 {

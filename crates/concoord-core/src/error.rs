@@ -2,10 +2,11 @@
 
 #![expect(missing_docs, reason = "the text of each variant describes it")]
 
-use std::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+use crate::address::Address;
+use crate::version::UnsupportedVersion;
 
 /// Why a replica can't start or continue.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -13,9 +14,9 @@ pub enum FatalError {
     #[error("a witness starts no cluster: name a replica to join")]
     WitnessWithoutCluster,
     #[error("{0} belongs to another cluster than the other addresses of -b")]
-    OtherCluster(SocketAddr),
+    OtherCluster(Address),
     #[error("{0} refuses this replica: {1}")]
-    Refused(SocketAddr, ExternalError),
+    Refused(Address, ExternalError),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
     NoVoter,
     #[error("entry {0} can't be decoded: {1}")]
@@ -26,6 +27,8 @@ pub enum FatalError {
     Restore(#[from] RestoreError),
     #[error(transparent)]
     Replay(#[from] ReplayError),
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
 }
 
 /// Why a snapshot, or an object in it, can't be restored.
@@ -49,6 +52,8 @@ pub enum RestoreError {
     MembershipOnly,
     #[error("the snapshot contains objects, and a witness hosts none: start it without --witness")]
     ObjectsAtWitness,
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
 }
 
 /// Why the records on disk form no valid log.

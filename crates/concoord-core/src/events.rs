@@ -1,12 +1,12 @@
 //! Events, actions and configuration: the interface between a replica and the server.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::address::Address;
 use crate::call::{ConnectionId, Origin};
 use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Persist, Snapshot};
@@ -20,8 +20,11 @@ use crate::view::{ClusterId, Member, Process, ReplicaId, View};
 pub struct Config {
     /// This replica. Its id is new in each process, except for a durable replica.
     pub member: Member,
-    /// Addresses of the cluster to join; empty to start one.
-    pub bootstrap: Vec<SocketAddr>,
+    /// Addresses of an existing cluster to join. If there are any, the replica never creates one.
+    pub bootstrap: Vec<Address>,
+    /// The sorted addresses of the replicas that found a cluster together, including this one. If
+    /// both lists are empty, the replica creates a cluster alone.
+    pub founders: Vec<Address>,
     /// The backup that a new cluster starts from, if any.
     pub restore: Option<Snapshot>,
     /// The seed of all random numbers of this replica.
@@ -40,6 +43,8 @@ pub struct Config {
     pub session_timeout: Duration,
     /// Silence of a member after which it is removed, if the others have a quorum.
     pub dead_timeout: Duration,
+    /// Whether `dead_timeout` also applies to durable members.
+    pub removes_durable: bool,
     /// Bytes of log after which a durable replica saves a new snapshot.
     pub snapshot_bytes: usize,
     /// How long the disk may take for a write. Beyond it a leader transfers leadership to a replica
@@ -80,14 +85,14 @@ pub enum Event {
     PeerDead(ReplicaId, Process),
     /// No connection to this address was possible. The flag is true if the host refused it, since
     /// nothing listens there.
-    Unreached(SocketAddr, bool),
+    Unreached(Address, bool),
     /// The transfer of a snapshot to that peer has ended. The flag is true if it was successful.
     SnapshotSent(ReplicaId, bool),
     /// A replica at this address has answered our hello for [`Purpose::Stream`] or
     /// [`Purpose::Greet`].
-    Welcomed(SocketAddr, Welcome),
+    Welcomed(Address, Welcome),
     /// The bootstrap names of this replica were resolved to these addresses.
-    Found(Vec<SocketAddr>),
+    Found(Vec<Address>),
     /// The worker has finished these calls. The number is the log time at which its next timer
     /// fires.
     Done(Vec<StepProgress>, Option<u64>),
@@ -114,7 +119,8 @@ pub enum Event {
     Persisted(u64),
     /// The snapshot of [`Action::Save`] at this index is persisted, or the reason why it can't be.
     Saved(u64, Result<(), ExternalError>),
-    /// The replica must stop. It leaves the cluster first, and then returns [`Action::Stop`].
+    /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
+    /// then returns [`Action::Stop`].
     Leave,
 }
 
@@ -163,8 +169,9 @@ pub enum Action {
     /// A log message for operators.
     Note(tracing::Level, String),
     /// Start this replica again with a new id, so that it joins through these addresses. Its state
-    /// is useless. Close all connections of clients. The text is the reason, for operators.
-    Restart(Vec<SocketAddr>, String),
+    /// is useless. Without addresses, use the original configuration. Close all connections of
+    /// clients. The text is the reason, for operators.
+    Restart(Vec<Address>, String),
     /// Stop the process: `Ok` if the replica was asked to stop, `Err` if it can't continue.
     Stop(Result<StopReason, FatalError>),
 }
@@ -172,7 +179,7 @@ pub enum Action {
 /// Why a replica stops without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// It was asked to stop, and had no cluster to leave.
+    /// It was asked to stop, and stays a member or had no cluster to leave.
     Stopped,
     /// It was asked to stop, and has left its cluster.
     Left,
@@ -246,7 +253,7 @@ impl From<CodeAction> for Action {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Contact {
     /// The address.
-    pub address: SocketAddr,
+    pub address: Address,
     /// The replica there; `None` if it is not known.
     pub id: Option<ReplicaId>,
     /// The purpose of the connection.

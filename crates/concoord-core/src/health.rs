@@ -14,7 +14,6 @@ mod divergence;
 mod divergence_check;
 mod worker_lag;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tracing::Level;
@@ -22,6 +21,7 @@ use tracing::Level;
 use self::crashes::{CrashVerdict, Crashes};
 use self::divergence::Divergence;
 use self::worker_lag::WorkerLag;
+use crate::address::Address;
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::CallId;
 use crate::error::ExternalError;
@@ -195,6 +195,7 @@ impl Health {
             Phase::AwaitingGreeting { .. } => return Some(NotReady::Starting),
             Phase::Joining => return Some(NotReady::Joining),
             Phase::Stopped => return Some(NotReady::Stopping),
+            Phase::Joined if base.view().is_provisional() => return Some(NotReady::Founding),
             Phase::Joined | Phase::Leaving { .. } => {}
         }
         let me = &base.config().member;
@@ -237,9 +238,9 @@ impl Health {
             return None;
         }
         let others = base.view().voters().filter(|voter| voter.id != base.id());
-        let lacking: Vec<SocketAddr> = others
+        let lacking: Vec<Address> = others
             .filter(|voter| base.consensus.matched(voter.id) < first)
-            .map(|voter| voter.address)
+            .map(|voter| voter.address.clone())
             .collect();
         // If no voter lacks the entry, its commit is under way.
         (!lacking.is_empty()).then_some(NotReady::StuckLog(taken, lacking))

@@ -11,6 +11,7 @@
 //! [`replica::Action`]. So tests can simulate whole clusters, and repeat a simulation from its
 //! seed.
 
+pub mod address;
 mod base;
 pub mod call;
 pub mod code;
@@ -35,6 +36,7 @@ mod snapshots;
 mod state_machine;
 mod upgrades;
 pub mod value;
+pub mod version;
 pub mod view;
 pub mod wal;
 mod witness;

@@ -22,6 +22,19 @@
 //! 3. The leader notes the end of its log as a goal for the learner. If the learner reaches it
 //!    within 200 ms, the leader promotes it. Otherwise it sets the next goal.
 //!
+//! `founding` explains how replicas that all have the same `-b` create their cluster.
+//!
+//! # Restarts and new addresses
+//!
+//! A durable replica stays a member when it stops, and may return at another address. All replicas
+//! may do so at once, so they must find each other without the log:
+//!
+//! 1. The replica connects to the members in its view, and greets the addresses of `-b`.
+//! 2. Hello and welcome contain the id and the address of their sender. Each side uses this address
+//!    from then on ([`Base::latest`]). Votes count by id, so a wrong address can't split a quorum.
+//! 3. The leader writes the new address to the log ([`Change::Update`]), for clients, DNS records
+//!    and later restarts.
+//!
 //! # Removal
 //!
 //! The leader removes a member
@@ -30,8 +43,8 @@
 //! - that an operator wants to remove, if the others have a quorum;
 //! - whose process is proven dead, unless it is durable;
 //! - if a new replica asks to join and answers at its address;
-//! - that was silent for the dead timeout, even if it is durable. A silent voter is removed only if
-//!   there are at least three voters, and a majority of them is responsive.
+//! - that was silent for the dead timeout. By default, durable members are exempt. A silent voter is
+//!   removed only if there are at least three voters, and a majority of them is responsive.
 //!
 //! A leader never proposes its own removal: it transfers leadership first. A proposed removal can't
 //! be withdrawn. If a silent member returns, its own vote may commit its removal. If another voter
@@ -75,12 +88,12 @@
 mod admin;
 mod changes;
 mod contacts;
+mod founding;
 mod notices;
 mod persisted_views;
 mod welcome;
 
 use std::cmp::Reverse;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tracing::Level;
@@ -88,9 +101,11 @@ use tracing::Level;
 use self::admin::{AdminRequests, OpenRequest, RequestProgress};
 use self::changes::Changes;
 use self::contacts::{Contacts, PeerProblem};
+use self::founding::Founding;
 use self::notices::Notices;
 use self::persisted_views::PersistedViews;
 use self::welcome::HelloFacts;
+use crate::address::Address;
 use crate::base::{Base, Phase};
 use crate::call::ConnectionId;
 use crate::error::FatalError;
@@ -114,6 +129,7 @@ pub(crate) struct Membership {
     changes: Changes,
     admin: AdminRequests,
     contacts: Contacts,
+    founding: Founding,
     persisted_views: PersistedViews,
     notices: Notices,
     /// When this witness last reported that it leads.
@@ -130,7 +146,7 @@ pub(crate) struct Solo {
 
 impl Membership {
     /// `bootstrap` contains the addresses of `-b`.
-    pub(crate) fn new(bootstrap: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(bootstrap: Vec<Address>) -> Self {
         Self { contacts: Contacts::new(bootstrap), ..Self::default() }
     }
 
@@ -156,6 +172,10 @@ impl Membership {
         base: &mut Base,
     ) -> Welcome {
         let PeerHello { member, view_id, .. } = hello;
+        if founding::must_abandon(hello, base) {
+            base.restart(Vec::new(), "another replica founds the cluster".into());
+            return Welcome::NotYet(NotReady::Founding.to_string());
+        }
         let is_removal_unpersisted =
             self.persisted_views.unpersisted_removals().any(|removed| removed.id == member.id);
         let facts =
@@ -163,11 +183,13 @@ impl Membership {
         let welcome = welcome::check_hello(hello, facts, base);
         match &welcome {
             Welcome::Peer { .. } => {
-                self.record_process(member, base);
+                self.record_handshake(member, base);
                 if base.phase() == Phase::Joining
                     && let Some(view_id) = view_id
                 {
                     self.contacts.add_unchecked(member.id, *view_id);
+                    // Refuse other clusters from now on: their logs must not mix.
+                    self.contacts.set_joined_view(*view_id);
                 }
                 if self.must_connect_back(hello, base) && self.contacts.add_outsider(member.clone())
                 {
@@ -176,7 +198,7 @@ impl Membership {
             }
             Welcome::Refused(reason) => {
                 if self.contacts.logs_problem(
-                    member.address,
+                    &member.address,
                     PeerProblem::Refused,
                     reason,
                     base.now(),
@@ -187,9 +209,9 @@ impl Membership {
             }
             // A cluster greets this replica, since a removed member had its address.
             Welcome::NotYet(_) if welcome::follows_greeting(hello, base) => {
-                let address = member.address;
+                let address = &member.address;
                 base.restart(
-                    vec![address],
+                    vec![address.clone()],
                     format!(
                         "{address} greets this replica as a former member; joining its cluster"
                     ),
@@ -197,6 +219,7 @@ impl Membership {
             }
             Welcome::NotYet(_)
             | Welcome::Denied(_)
+            | Welcome::Empty { .. }
             | Welcome::Client { .. }
             | Welcome::Removed(_) => {}
         }
@@ -220,12 +243,13 @@ impl Membership {
     /// A replica has answered our hello.
     pub(crate) fn handle_welcome(
         &mut self,
-        address: SocketAddr,
+        address: &Address,
         welcome: Welcome,
         is_diverged: bool,
         base: &mut Base,
     ) {
         base.not_refused(address);
+        self.founding.record(address, &welcome, base);
         self.admin.invitation_answered(address, &welcome);
         if let Welcome::Peer { member, .. } = &welcome
             && self.changes.reached(address, member.id)
@@ -243,29 +267,22 @@ impl Membership {
         let is_joining = base.phase() == Phase::Joining;
         match welcome {
             Welcome::Peer { member, view, .. } => {
-                self.record_process(&member, base);
-                // A member knows the others from its view.
-                if !is_joining {
-                    return;
-                }
-                if let Some(view_id) = view.as_ref().map(View::id) {
-                    if welcome::joins_other_cluster(self.contacts.cluster(), &view_id).is_some() {
-                        return base.stop(Err(FatalError::OtherCluster(address)));
-                    }
-                    self.contacts.set_joined_view(view_id);
-                }
-                // An address of `-b` may lead back to this replica.
-                if member.id != base.id() {
-                    self.contacts.add_outsider(member);
+                self.record_handshake(&member, base);
+                if is_joining {
+                    self.join_through(address, member, view.as_ref(), base);
+                } else if let Some(view) = view {
+                    self.contact_later_members(member, &view, base);
                 }
             }
             Welcome::Removed(view) if !is_joining => {
                 self.handle_own_removal(&view, is_diverged, base);
             }
+            // At its start, a replica reports a wrong `-b` by stopping.
             Welcome::Refused(reason)
-                if was_greeted || is_joining && self.contacts.is_bootstrap(address) =>
+                if was_greeted && base.liveness.last_leader_contact().is_zero()
+                    || is_joining && self.contacts.is_bootstrap(address) =>
             {
-                base.stop(Err(FatalError::Refused(address, reason.into())));
+                base.stop(Err(FatalError::Refused(address.clone(), reason.into())));
             }
             Welcome::Refused(reason) => {
                 if self.contacts.logs_problem(address, PeerProblem::Refuses, &reason, base.now()) {
@@ -276,47 +293,89 @@ impl Membership {
             Welcome::NotYet(reason) | Welcome::Denied(reason) => {
                 base.note(Level::DEBUG, format!("{address}: {reason}"));
             }
-            Welcome::Removed(_) | Welcome::Client { .. } => {}
+            Welcome::Removed(_) | Welcome::Client { .. } | Welcome::Empty { .. } => {}
         }
+    }
+
+    /// Whether a welcome comes from the cluster that this replica joins.
+    pub(crate) fn is_from_joined_cluster(&self, welcome: &Welcome) -> bool {
+        let Welcome::Peer { view: Some(view), .. } = welcome else { return false };
+        self.contacts.cluster().is_some_and(|joins| joins.cluster == view.cluster)
+    }
+
+    /// The peer at that address has accepted this joining replica.
+    fn join_through(
+        &mut self,
+        address: &Address,
+        peer: Member,
+        view: Option<&View>,
+        base: &mut Base,
+    ) {
+        if let Some(view) = view {
+            let joins = self.contacts.cluster();
+            if welcome::joins_other_cluster(joins, &view.id()).is_none() {
+                self.contacts.set_joined_view(view.id());
+            } else if view.is_provisional() {
+                return;
+            } else if joins.is_some_and(|joins| joins.creator.is_some()) {
+                return base.restart(
+                    view.addresses(),
+                    "another cluster is established; joining it".into(),
+                );
+            } else {
+                return base.stop(Err(FatalError::OtherCluster(address.clone())));
+            }
+        }
+        self.contacts.add_outsider(peer);
+    }
+
+    /// A peer has accepted this member. If its view is a later one, greets the addresses in it: the
+    /// leader may be among them, and may not know where this replica is.
+    fn contact_later_members(&mut self, peer: Member, theirs: &View, base: &mut Base) {
+        if !theirs.id().is_ahead_of(&base.view().id()) {
+            return;
+        }
+        if base.view().member(peer.id).is_none() && self.contacts.has_room() {
+            self.contacts.add_outsider(peer);
+        }
+        let unknown = theirs
+            .members
+            .iter()
+            .map(|(member, _)| member)
+            .filter(|member| base.liveness.announced(member.id).is_none());
+        self.contacts.discover(unknown.map(|member| member.address.clone()));
+        base.actions.push(Action::Contacts);
     }
 
     /// A connection to that address has failed. `refused`: the host answered that nothing listens
     /// there.
-    pub(crate) fn connection_failed(
-        &mut self,
-        address: SocketAddr,
-        refused: bool,
-        base: &mut Base,
-    ) {
+    pub(crate) fn connection_failed(&mut self, address: &Address, refused: bool, base: &mut Base) {
         self.admin.invitation_failed(address, refused);
         self.warn_if_unreached(address, "this replica can't connect to it there", base);
     }
 
     /// Logs the reason if a replica asks to join at that address and has not answered there.
-    fn warn_if_unreached(&mut self, address: SocketAddr, reason: &str, base: &mut Base) {
-        if self.changes.unreached().any(|unreached| unreached == address)
+    fn warn_if_unreached(&mut self, address: &Address, reason: &str, base: &mut Base) {
+        if self.changes.unreached().any(|unreached| unreached == *address)
             && self.contacts.logs_problem(address, PeerProblem::Unreachable, reason, base.now())
         {
             let text = format!(
-                "a replica asks to join as {address}, but {reason}: check its option -a and the \
-                 firewall"
+                "a replica asks to join as {address}, but {reason}: check its -a or --advertise, \
+                 and the firewall"
             );
             base.note(Level::WARN, text);
         }
     }
 
     /// The names in `-b` were resolved. A joining replica asks these addresses. A member greets
-    /// those that are not in its view once: all members that it knows may have been replaced.
-    pub(crate) fn handle_found_addresses(&mut self, addresses: Vec<SocketAddr>, base: &mut Base) {
-        let me = base.config().member.address;
+    /// those that are not in its view once: the members may have moved or been replaced.
+    pub(crate) fn handle_found_addresses(&mut self, addresses: Vec<Address>, base: &mut Base) {
+        let me = base.config().member.address.clone();
         let addresses = addresses.into_iter().filter(|address| *address != me);
         if base.phase() == Phase::Joining {
             self.contacts.add_bootstrap(addresses);
         } else if let Some(view) = base.joined_view() {
-            let unknown = addresses
-                .filter(|address| view.members.iter().all(|(member, _)| member.address != *address))
-                .take(FOUND_MAX);
-            self.contacts.greet(unknown);
+            self.contacts.discover(addresses.filter(|address| !view.has_member_at(address)));
         }
         base.actions.push(Action::Contacts);
     }
@@ -330,9 +389,15 @@ impl Membership {
     }
 
     /// A restarted replica greets the addresses of `-b` once: all members that it knows may have
-    /// been replaced.
+    /// moved or been replaced.
     pub(crate) fn restarted(&mut self, base: &Base) {
-        self.contacts.greet(base.config().bootstrap.iter().copied());
+        let config = base.config();
+        self.contacts.greet(config.bootstrap.iter().chain(&config.founders).cloned());
+    }
+
+    /// Whether this joining replica must create a provisional cluster now.
+    pub(crate) fn must_create_cluster(&self, base: &Base) -> bool {
+        founding::is_empty_founder(self.contacts.cluster(), base) && self.founding.must_create(base)
     }
 
     /// Performs the periodic work of a member or of a replica that joins.
@@ -343,6 +408,9 @@ impl Membership {
                 for id in self.contacts.outsiders().collect::<Vec<_>>() {
                     base.send(id, PeerMessage::Join(base.config().member.clone()));
                 }
+            }
+            if !base.config().founders.is_empty() {
+                self.founding.tick(self.contacts.cluster(), base);
             }
             return;
         }
@@ -361,14 +429,17 @@ impl Membership {
 
     /// A replica asks to become a member. Only the leader can add it.
     pub(crate) fn handle_join_request(&mut self, member: Member, base: &mut Base) {
-        if base.is_serving_leader() {
-            let address = member.address;
+        if base.joined_view().is_some_and(|view| member.versions.check(view.version).is_err()) {
+            // The version was raised after its handshake. The next handshake refuses it.
+            base.actions.push(Action::HangUp(member.id));
+        } else if base.is_serving_leader() {
+            let address = member.address.clone();
             if self.changes.join(member, base.now()) {
                 // The server must connect to it.
                 base.actions.push(Action::Contacts);
             }
             if address == base.config().member.address {
-                self.warn_if_unreached(address, "that is the address of the leader", base);
+                self.warn_if_unreached(&address, "that is the address of the leader", base);
             }
             self.propose_change(base);
         } else if base.joined_view().is_some()
@@ -383,10 +454,14 @@ impl Membership {
         self.propose_change(base);
     }
 
-    /// Asks the leader to remove this replica. A leader transfers leadership first.
+    /// Asks the leader to remove this replica. A leader transfers leadership first. A durable
+    /// replica that was asked to stop stays a member.
     pub(crate) fn request_leave(&self, base: &mut Base) {
         if base.is_serving_leader() {
             self.transfer_leadership("this replica leaves", base);
+        } else if base.config().member.durable && base.phase() == (Phase::Leaving { rejoin: None })
+        {
+            base.stop(Ok(StopReason::Stopped));
         } else if let Some(leader) = base.serving_leader() {
             base.send(leader, PeerMessage::Leave);
         }
@@ -402,7 +477,7 @@ impl Membership {
             let health = Reverse(base.problem_of(*id));
             (base.is_reachable(*id), health, base.consensus.matched(*id))
         });
-        if let Some(&Member { id, address, .. }) = target {
+        if let Some(Member { id, address, .. }) = target.cloned() {
             base.note(Level::INFO, format!("{reason}: transferring leadership to {address}"));
             base.consensus.transfer(id);
         }
@@ -445,7 +520,9 @@ impl Membership {
     pub(crate) fn apply_change(&mut self, change: Change, base: &mut Base) {
         let removed = match &change {
             Change::Remove { id, .. } => base.view().member(*id).cloned(),
-            Change::Add(_) | Change::Promote(_) => None,
+            Change::Add(_) | Change::Promote(_) | Change::Update(_) | Change::RaiseVersion(_) => {
+                None
+            }
         };
         notices::note_change(&change, base);
         base.machine.state.view.apply(change);
@@ -511,6 +588,16 @@ impl Membership {
         self.contacts.clear_outsiders();
     }
 
+    /// Records what a peer has said about itself in its hello or welcome.
+    fn record_handshake(&mut self, peer: &Member, base: &mut Base) {
+        let known = base.view().member(peer.id).map(|member| base.latest(member));
+        if known.is_some_and(|known| known.address != peer.address) {
+            base.actions.push(Action::Contacts);
+        }
+        base.liveness.announce(peer.clone(), &base.machine.state.view);
+        self.record_process(peer, base);
+    }
+
     /// Records the process that speaks for that replica, and watches it.
     fn record_process(&mut self, member: &Member, base: &mut Base) {
         if member.id == base.id() {
@@ -530,6 +617,10 @@ impl Membership {
     pub(crate) fn handle_own_removal(&mut self, view: &View, is_diverged: bool, base: &mut Base) {
         let me = base.id();
         let own = base.view();
+        if own.is_provisional() && view.cluster != own.cluster {
+            return base
+                .restart(view.addresses(), "another cluster is established; joining it".into());
+        }
         // Ignore an earlier view, and that of another fork. An equal one may confirm the removal.
         if view.cluster != own.cluster
             || own.id().is_ahead_of(&view.id())
@@ -542,7 +633,7 @@ impl Membership {
         if view.member(me).is_some() && view.recovery_epoch == own.recovery_epoch {
             return;
         }
-        for (connection, name) in self.admin.end(AdminRequest::Remove(MemberSelector::Id(me))) {
+        for (connection, name) in self.admin.end(&AdminRequest::Remove(MemberSelector::Id(me))) {
             report(connection, AdminResponse::Done(format!("{name} is removed")), base);
         }
         if base.phase() == (Phase::Leaving { rejoin: None }) {
@@ -564,11 +655,12 @@ impl Membership {
             | Phase::Leaving { rejoin: None }
             | Phase::Stopped => "the others have removed this replica; joining again".into(),
         };
-        let delay = changes::rejoin_delay(view.divergences(base.config().member.address));
+        let delay = changes::rejoin_delay(view.divergences(&base.config().member.address));
         if is_diverged && !delay.is_zero() {
             reason += &format!("; the leader adds it after {} s", delay.as_secs());
         }
-        base.restart(view.members.iter().map(|(member, _)| member.address).collect(), reason);
+        // A provisional cluster may never be established, so a founder does not remember it.
+        base.restart(if view.is_provisional() { Vec::new() } else { view.addresses() }, reason);
     }
 
     /// Decides whether to continue alone: the only other voter is proven dead, and this replica has
@@ -614,7 +706,7 @@ impl Membership {
     pub(crate) fn handle_admin_request(
         &mut self,
         connection: ConnectionId,
-        request: AdminRequest,
+        request: &AdminRequest,
         not_ready: Option<NotReady>,
         base: &mut Base,
     ) -> Option<Solo> {
@@ -639,7 +731,7 @@ impl Membership {
     fn open_request(
         &self,
         connection: ConnectionId,
-        request: AdminRequest,
+        request: &AdminRequest,
         not_ready: Option<&NotReady>,
         base: &mut Base,
     ) -> Result<(OpenRequest, Option<Solo>), AdminResponse> {
@@ -672,7 +764,7 @@ impl Membership {
         }
         // A leader does not propose its own removal. The next one does.
         let removes_leader = AdminRequest::Remove(MemberSelector::Id(base.id()));
-        if base.is_established_serving_leader() && self.changes.is_requested(removes_leader) {
+        if base.is_established_serving_leader() && self.changes.is_requested(&removes_leader) {
             self.transfer_leadership("an operator removes this replica", base);
         }
     }
@@ -687,7 +779,7 @@ impl Membership {
         if base.view().member(from).is_none() || !base.is_established_serving_leader() {
             return;
         }
-        match self.changes.objection(request, base) {
+        match self.changes.objection(&request, base) {
             // The other replica tells its operator.
             Some(reason) => base.send(from, PeerMessage::AdminRefused(request, reason.to_string())),
             None => {
@@ -701,7 +793,7 @@ impl Membership {
     /// The leader refuses a request.
     pub(crate) fn handle_refused_request(
         &mut self,
-        request: AdminRequest,
+        request: &AdminRequest,
         reason: &str,
         base: &mut Base,
     ) {
@@ -718,14 +810,14 @@ fn report(connection: ConnectionId, response: AdminResponse, base: &mut Base) {
 /// Passes the request of an operator to the leader, which may be this replica.
 fn ask_leader(open: &mut OpenRequest, changes: &mut Changes, base: &mut Base) -> AdminResponse {
     if base.is_established_serving_leader() {
-        if let Some(reason) = changes.objection(open.request, base) {
+        if let Some(reason) = changes.objection(&open.request, base) {
             return AdminResponse::Refused(reason.to_string());
         }
         open.may_take_effect = true;
-        changes.request(open.request, base.now());
+        changes.request(open.request.clone(), base.now());
     } else if let Some(leader) = base.serving_leader() {
         open.may_take_effect = true;
-        base.send(leader, PeerMessage::Admin(open.request));
+        base.send(leader, PeerMessage::Admin(open.request.clone()));
     }
     AdminResponse::Waiting("waiting for the leader".into())
 }
@@ -747,7 +839,7 @@ fn part_from_removed(member: &Member, base: &mut Base) {
 /// Decides whether to continue alone at the request of an operator, even if the others have
 /// committed entries without this replica. Returns the response if this is not possible.
 fn force_solo(not_ready: Option<&NotReady>, base: &mut Base) -> Result<Solo, AdminResponse> {
-    let address = base.config().member.address;
+    let address = base.config().member.address.clone();
     if base.phase() != Phase::Joined {
         return Err(admin::not_now(not_ready));
     }

@@ -16,6 +16,7 @@ pub(crate) use self::stubs::read_classes;
 use crate::call::{CallId, Caller, SessionId};
 use crate::error::RestoreError;
 use crate::value::{Arguments, Exception, Value};
+use crate::version::Version;
 
 /// The position and the time of a step of the state machine. They are equal on all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Step {
     /// The clock of timeouts and timers, milliseconds. It advances only while there is a leader,
     /// and never jumps when the clock of a replica does.
     pub clock_ms: u64,
+    /// The cluster version. A result may differ between releases only if it depends on this.
+    pub version: Version,
 }
 
 /// An effect of a step, besides the reply to its call.

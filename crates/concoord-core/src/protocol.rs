@@ -28,5 +28,6 @@ pub use self::peer::*;
 pub use self::worker::*;
 pub use crate::snapshot::SnapshotHeader;
 
-/// The first bytes after the token. They contain the version of the protocol.
-pub const PREAMBLE: [u8; 8] = *b"\xC0\xCDcncrd\x01";
+/// The first bytes after the token. The last one numbers the format of [`Hello`] and [`Welcome`],
+/// which negotiate the [version](crate::version) of all other messages.
+pub const PREAMBLE: [u8; 8] = *b"\xC0\xCDcncrd\x02";

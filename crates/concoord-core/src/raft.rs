@@ -708,7 +708,7 @@ impl Consensus {
             |change| match change {
                 Change::Promote(_) => true,
                 Change::Remove { id, .. } => id == me,
-                Change::Add(_) => false,
+                Change::Add(_) | Change::Update(_) | Change::RaiseVersion(_) => false,
             },
         )
     }

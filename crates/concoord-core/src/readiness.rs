@@ -3,9 +3,9 @@
 //! Components decide by these values. They become text when an operator or a client reads them.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::address::Address;
 use crate::error::ExternalError;
 use crate::protocol::HealthProblem;
 
@@ -15,6 +15,8 @@ use crate::protocol::HealthProblem;
 pub(crate) enum NotReady {
     Starting,
     Joining,
+    /// The cluster is provisional.
+    Founding,
     Stopping,
     /// A witness that will vote once two replicas with objects do.
     SpareWitness,
@@ -23,7 +25,7 @@ pub(crate) enum NotReady {
     Unhealthy(Problem),
     WitnessLeads(LeadingWitness),
     /// The commit index has not advanced for this time, since these voters accept no entries.
-    StuckLog(Duration, Vec<SocketAddr>),
+    StuckLog(Duration, Vec<Address>),
     /// This leader has not committed an entry of its term.
     NewLeader,
     Electing,
@@ -35,6 +37,7 @@ impl fmt::Display for NotReady {
         f.write_str(match self {
             Self::Starting => "the replica is starting",
             Self::Joining => "the replica is joining its cluster",
+            Self::Founding => "the new cluster waits for a majority of the replicas in -b",
             Self::Stopping => "the replica is stopping",
             Self::SpareWitness => "the witness will vote once two replicas with objects do",
             Self::CatchingUp => "the replica is catching up with its cluster",
@@ -104,7 +107,7 @@ pub(crate) struct MissingVoters {
     /// The number of voters.
     pub(crate) voters: usize,
     /// Those that can't be reached.
-    pub(crate) silent: Vec<SocketAddr>,
+    pub(crate) silent: Vec<Address>,
 }
 
 impl fmt::Display for MissingVoters {
@@ -124,11 +127,11 @@ impl fmt::Display for MissingVoters {
 /// A witness that leads until a replica with objects can.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeadingWitness {
-    pub(crate) address: SocketAddr,
+    pub(crate) address: Address,
     /// Replicas with objects that can't be reached.
-    pub(crate) silent: Vec<SocketAddr>,
+    pub(crate) silent: Vec<Address>,
     /// Replicas with objects that lack entries which the witness has deleted.
-    pub(crate) left_behind: Vec<SocketAddr>,
+    pub(crate) left_behind: Vec<Address>,
 }
 
 impl fmt::Display for LeadingWitness {
@@ -148,7 +151,7 @@ impl fmt::Display for LeadingWitness {
     }
 }
 
-pub(crate) fn list(addresses: &[SocketAddr]) -> String {
+pub(crate) fn list(addresses: &[Address]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

@@ -72,7 +72,7 @@ impl Replica {
     pub fn new(config: Config, hosting: Hosting) -> Self {
         Self {
             requests: Requests::default(),
-            membership: Membership::new(config.bootstrap.clone()),
+            membership: Membership::new([&config.bootstrap[..], &config.founders].concat()),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
             upgrades: Upgrades::default(),
@@ -134,7 +134,7 @@ impl Replica {
         Ok(this)
     }
 
-    /// Starts a cluster whose only member is this replica.
+    /// Starts a cluster whose only member is this replica. That of a founder is provisional.
     fn bootstrap(&mut self) {
         if self.base.is_witness() {
             self.base.stop(Err(FatalError::WitnessWithoutCluster));
@@ -151,14 +151,23 @@ impl Replica {
                 return;
             }
             let view = &mut self.base.machine.state.view;
-            *view =
-                View { recovery_epoch: view.recovery_epoch + 1, number: view.number + 1, ..own };
+            *view = View {
+                version: view.version,
+                recovery_epoch: view.recovery_epoch + 1,
+                number: view.number + 1,
+                ..own
+            };
             start = (backup.index, backup.term);
             object = backup.object;
         }
         let base = &mut self.base;
         base.machine.state.session_secret = base.config().session_secret;
         base.machine.state.view.fork = base.fork(Cause::Started, 0);
+        if !base.config().founders.is_empty() {
+            base.machine.state.view.founders = base.config().founders.clone();
+            // The other founders may run an older release.
+            base.machine.state.view.version = base.config().member.versions.min;
+        }
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
@@ -171,7 +180,9 @@ impl Replica {
             self.persist(persist);
         }
         self.base.set_phase(Phase::Joined);
-        self.base.actions.push(Action::NewCluster(self.base.view().cluster));
+        if !self.base.view().is_provisional() {
+            self.base.actions.push(Action::NewCluster(self.base.view().cluster));
+        }
         self.view_changed();
     }
 }
@@ -206,8 +217,8 @@ impl Replica {
                 }
             }
             Event::Unreached(address, refused) => {
-                self.membership.connection_failed(address, refused, &mut self.base);
-                for id in self.base.connection_failed(address, refused) {
+                self.membership.connection_failed(&address, refused, &mut self.base);
+                for id in self.base.connection_failed(&address, refused) {
                     self.handle_death(id);
                 }
             }
@@ -215,12 +226,14 @@ impl Replica {
             Event::Welcomed(address, welcome) => {
                 let is_diverged = self.health.has_diverged();
                 self.membership.handle_welcome(
-                    address,
+                    &address,
                     welcome.clone(),
                     is_diverged,
                     &mut self.base,
                 );
-                self.upgrades.handle_welcome(&welcome, &mut self.base);
+                if self.membership.is_from_joined_cluster(&welcome) {
+                    self.upgrades.handle_welcome(&welcome, &mut self.base);
+                }
             }
             Event::Found(addresses) => {
                 self.membership.handle_found_addresses(addresses, &mut self.base);
@@ -256,7 +269,7 @@ impl Replica {
                 let status = Box::new(self.status());
                 self.base.answer(connection, Answer::Status(status));
             }
-            Request::Admin(request) => self.handle_admin_request(connection, request),
+            Request::Admin(request) => self.handle_admin_request(connection, &request),
             request if self.base.is_witness() || self.health.has_diverged() => {
                 self.refuse(connection, &request);
             }
@@ -280,7 +293,7 @@ impl Replica {
         }
     }
 
-    fn handle_admin_request(&mut self, connection: ConnectionId, request: AdminRequest) {
+    fn handle_admin_request(&mut self, connection: ConnectionId, request: &AdminRequest) {
         let not_ready = self.not_ready();
         let base = &mut self.base;
         let solo = self.membership.handle_admin_request(connection, request, not_ready, base);
@@ -355,7 +368,7 @@ impl Replica {
             }
             PeerMessage::Admin(request) => membership.handle_forwarded_request(from, request, base),
             PeerMessage::AdminRefused(request, reason) => {
-                membership.handle_refused_request(request, &reason, base);
+                membership.handle_refused_request(&request, &reason, base);
             }
             PeerMessage::Unhealthy(problem) => Health::handle_unhealthy(from, problem, base),
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
@@ -459,8 +472,8 @@ impl Replica {
         }
     }
 
-    /// The server asks this replica to stop. It leaves the cluster first, unless it is the only
-    /// voter with objects.
+    /// The server asks this replica to stop. It leaves the cluster first, unless it is durable or
+    /// the only voter with objects.
     fn leave(&mut self) {
         // A learner asks as well: it may have been promoted without knowing it yet.
         let me = self.base.id();
@@ -498,6 +511,7 @@ impl Replica {
             }
             Phase::AwaitingGreeting { .. } | Phase::Stopped => {}
             Phase::Joining if self.upgrades.is_loading() => {}
+            Phase::Joining if self.membership.must_create_cluster(&self.base) => self.bootstrap(),
             Phase::Joining => {
                 let not_ready = self.not_ready();
                 self.membership.tick(not_ready, &mut self.base);
@@ -606,7 +620,7 @@ impl Replica {
             Committed::Entry { index, term, data } => self.apply_entry((index, term), &data)?,
             Committed::Change { index, change } => {
                 if let Some(change) = change {
-                    self.apply_change(index, change);
+                    self.apply_change(index, change)?;
                 }
             }
             Committed::Snapshot(snapshot) => {
@@ -661,17 +675,26 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_change(&mut self, index: u64, change: Change) {
+    fn apply_change(&mut self, index: u64, change: Change) -> Result<(), FatalError> {
+        let base = &mut self.base;
+        if let Change::RaiseVersion(version) = change {
+            base.config().member.versions.check(version)?;
+        }
+        if matches!(change, Change::Promote(_)) && base.view().id().creator == Some(base.id()) {
+            base.actions.push(Action::NewCluster(base.view().cluster));
+        }
         self.snapshots.members_changed(index, &change, &self.base);
         self.membership.apply_change(change, &mut self.base);
         // Replicas that join or leave wait for the commit.
         self.base.consensus.followers_wait();
         self.view_changed();
+        Ok(())
     }
 
     /// Replaces the state of this replica by the snapshot.
     fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         let Self { base, snapshots, health, .. } = self;
+        base.config().member.versions.check(snapshot.version())?;
         if base.is_witness() {
             return snapshots.installed_by_witness(snapshot, base);
         }
@@ -716,7 +739,7 @@ impl Replica {
         self.health.set_members(&view, base);
         self.membership.view_changed(has_joined, base);
         // Clients connect to these if this replica fails.
-        let members = view.voters_with_objects().map(|member| member.address).collect();
+        let members = view.voters_with_objects().map(|member| member.address.clone()).collect();
         self.requests.send_to_all(&Answer::Members(members), base);
         base.actions.extend([Action::View(view), Action::Contacts]);
         let not_ready = self.not_ready();
@@ -815,10 +838,10 @@ impl Replica {
 
 /// What the server asks.
 impl Replica {
-    /// Whether the replica has not joined its cluster yet.
+    /// Whether the replica is a member that has contact with a leader.
     #[must_use]
-    pub fn is_joining(&self) -> bool {
-        self.base.phase() == Phase::Joining
+    pub fn has_leader(&self) -> bool {
+        self.base.has_serving_leader()
     }
 
     /// Returns the latest known term.

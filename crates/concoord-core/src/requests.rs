@@ -115,8 +115,16 @@ impl Requests {
         not_ready: Option<NotReady>,
     ) -> Welcome {
         let class = &base.machine.interface().class;
-        let Some(view) = base.joined_view() else {
+        let Some(view) = base.joined_view().filter(|view| !view.is_provisional()) else {
             return Welcome::NotYet(text(not_ready));
+        };
+        let versions = base.config().member.versions;
+        let Some(version) = versions.negotiate(hello.versions) else {
+            return Welcome::Refused(format!(
+                "it supports protocol version {versions}, and the client {}: install the same \
+                 release of ConCoord on both sides",
+                hello.versions
+            ));
         };
         if let Some(wanted) = &hello.class
             && base.machine.interface_of(wanted).is_none()
@@ -130,9 +138,10 @@ impl Requests {
         let leader = base.serving_leader().and_then(|leader| view.member(leader));
         Welcome::Client {
             cluster: view.cluster,
-            replica: base.config().member.address,
-            leader: leader.map(|leader| leader.address),
-            members: view.voters_with_objects().map(|member| member.address).collect(),
+            version,
+            replica: base.config().member.address.clone(),
+            leader: leader.map(|leader| leader.address.clone()),
+            members: view.voters_with_objects().map(|member| member.address.clone()).collect(),
             class: class.clone(),
             session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
                 .unwrap_or(u64::MAX),
@@ -502,7 +511,7 @@ impl Requests {
         self.leader = leader;
         self.resubmit_all();
         if let Some(member) = leader.and_then(|(id, _)| base.view().member(id)) {
-            let address = member.address;
+            let address = member.address.clone();
             self.send_to_all(&Answer::Leader(address), base);
         }
         true

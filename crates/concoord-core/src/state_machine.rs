@@ -530,7 +530,7 @@ impl Machine {
     fn next_step(&mut self, index: u64) -> Step {
         self.state.step += 1;
         let State { step: number, time_ms, clock_ms, .. } = self.state;
-        Step { index, number, time_ms, clock_ms }
+        Step { index, number, time_ms, clock_ms, version: self.state.view.version }
     }
 
     /// Records the reply of a call that was not parked.

@@ -167,11 +167,12 @@ impl Preparation {
         for (member, _) in view.members.iter().filter(|(member, _)| !member.witness) {
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {
-                    let error = UpgradeError::MigrationFailed(member.address, reason.clone());
+                    let error =
+                        UpgradeError::MigrationFailed(member.address.clone(), reason.clone());
                     return Some(Err(error));
                 }
                 None if member.id == base.id() || base.is_reachable(member.id) => {
-                    awaited = Some(member.address);
+                    awaited = Some(member.address.clone());
                 }
                 Some(Ok(())) | None => {}
             }

@@ -1,11 +1,12 @@
 //! The view: the members of a cluster at one point of the log.
 
 use std::fmt;
-use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::Address;
 use crate::limits::REMOVED_MAX;
+use crate::version::{Version, Versions};
 
 /// The id of a replica. A replica in memory gets a new one in each process, since its votes and its
 /// log are lost when it ends. A [durable](Member::durable) replica keeps its id.
@@ -49,8 +50,8 @@ pub struct Process {
 pub struct Member {
     /// The id.
     pub id: ReplicaId,
-    /// The address for clients and peers.
-    pub address: SocketAddr,
+    /// The address for clients and peers. That of a durable replica may change at a restart.
+    pub address: Address,
     /// The process that joined the cluster, if it is known. A durable replica may have been
     /// restarted since.
     pub process: Option<Process>,
@@ -63,12 +64,14 @@ pub struct Member {
     pub witness: bool,
     /// The domain for which the replica answers DNS queries, if any.
     pub domain: Option<String>,
+    /// The protocol versions that its program supports.
+    pub versions: Versions,
 }
 
 impl Member {
     /// Creates a member that stores its data in memory and hosts objects.
     #[must_use]
-    pub const fn new(id: ReplicaId, address: SocketAddr) -> Self {
+    pub const fn new(id: ReplicaId, address: Address) -> Self {
         Self {
             id,
             address,
@@ -77,6 +80,7 @@ impl Member {
             learner: false,
             witness: false,
             domain: None,
+            versions: Versions::SUPPORTED,
         }
     }
 }
@@ -139,6 +143,8 @@ pub struct ViewId {
     pub fork: u64,
     /// See [`View::number`].
     pub number: u64,
+    /// See [`View::creator`].
+    pub creator: Option<ReplicaId>,
 }
 
 impl ViewId {
@@ -162,6 +168,8 @@ impl ViewId {
 /// have the same view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
+    /// The cluster version. It is the first field, so that every release can read it.
+    pub version: Version,
     /// The cluster.
     pub cluster: ClusterId,
     /// Increases when a member continues alone, and when a cluster starts from a backup.
@@ -169,7 +177,7 @@ pub struct View {
     pub recovery_epoch: u64,
     /// The start of this recovery epoch.
     pub fork: ForkPoint,
-    /// Increases with each change of the members.
+    /// Increases with each [`Change`].
     pub number: u64,
     /// The members, ordered by id.
     pub members: Vec<(Member, Role)>,
@@ -178,9 +186,12 @@ pub struct View {
     pub removed: Vec<Removed>,
     /// Members that an operator removed, the latest first. They don't join again by themselves.
     pub dismissed: Vec<ReplicaId>,
+    /// While the cluster is provisional: the addresses of its founders. Empty once it is
+    /// established.
+    pub founders: Vec<Address>,
 }
 
-/// A change of the members, as an entry of the log contains it.
+/// A change of the view, as an entry of the log contains it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Add a replica as a learner.
@@ -196,6 +207,10 @@ pub enum Change {
         /// The reason.
         reason: RemovalReason,
     },
+    /// Replace the record of a member that was restarted with other settings. Its role stays.
+    Update(Member),
+    /// Raise the cluster version.
+    RaiseVersion(Version),
 }
 
 impl fmt::Display for Change {
@@ -204,6 +219,8 @@ impl fmt::Display for Change {
             Self::Add(member) => write!(f, "add {} as a learner", member.id),
             Self::Promote(id) => write!(f, "promote {id} to a voter"),
             Self::Remove { id, reason, .. } => write!(f, "remove {id}: {reason}"),
+            Self::Update(member) => write!(f, "update {} at {}", member.id, member.address),
+            Self::RaiseVersion(version) => write!(f, "raise the cluster version to {version}"),
         }
     }
 }
@@ -214,7 +231,7 @@ pub struct Removed {
     /// The id.
     pub id: ReplicaId,
     /// The address.
-    pub address: SocketAddr,
+    pub address: Address,
     /// The time of the removal, milliseconds since 1970, by the clock of the leader.
     pub at_ms: u64,
     /// The reason.
@@ -264,8 +281,9 @@ impl View {
     /// Creates the view of a new cluster with its first member.
     #[must_use]
     pub fn first(cluster: ClusterId, member: Member, fork: ForkPoint) -> Self {
+        let version = member.versions.max;
         let members = vec![(member, Role::Voter)];
-        Self { cluster, fork, number: 1, members, ..Self::default() }
+        Self { version, cluster, fork, number: 1, members, ..Self::default() }
     }
 
     /// Whether a view from a snapshot has a voter, and numbers that can still grow.
@@ -281,7 +299,15 @@ impl View {
                 let at = self.members.partition_point(|(known, _)| known.id < member.id);
                 self.members.insert(at, (member, Role::Learner));
             }
+            Change::Update(new) => {
+                if let Some((old, _)) = self.members.iter_mut().find(|(old, _)| old.id == new.id) {
+                    *old = new;
+                }
+            }
+            Change::RaiseVersion(version) => self.version = version,
             Change::Promote(id) => {
+                // The first promotion establishes a provisional cluster.
+                self.founders.clear();
                 for (member, role) in &mut self.members {
                     if member.id == id {
                         *role = Role::Voter;
@@ -320,6 +346,7 @@ impl View {
         self.number += 1;
         self.recovery_epoch += 1;
         self.fork = fork;
+        self.founders.clear();
         // An operator may force this on a learner or a removed replica.
         self.dismissed.retain(|id| *id != member.id);
         self.remove_members(at_ms, reason, |other| other.id != member.id);
@@ -347,7 +374,8 @@ impl View {
         }
         while self.removed.len() > REMOVED_MAX {
             // Delete replaced members first: their addresses need no greeting.
-            let back = self.removed.iter().rposition(|removed| self.has_member_at(removed.address));
+            let back =
+                self.removed.iter().rposition(|removed| self.has_member_at(&removed.address));
             self.removed.remove(back.unwrap_or(REMOVED_MAX));
         }
     }
@@ -356,30 +384,51 @@ impl View {
     /// these addresses, so that a first replica that is started again with its old command joins
     /// this cluster and does not start another one.
     pub fn removed_unreplaced(&self) -> impl Iterator<Item = &Removed> {
-        self.removed.iter().filter(|removed| !self.has_member_at(removed.address))
+        self.removed.iter().filter(|removed| !self.has_member_at(&removed.address))
     }
 
     /// Returns how many consecutive times the replica at that address was removed as
     /// [`RemovalReason::Diverged`].
     #[must_use]
-    pub fn divergences(&self, address: SocketAddr) -> u32 {
-        let removed = self.removed.iter().find(|removed| removed.address == address);
+    pub fn divergences(&self, address: &Address) -> u32 {
+        let removed = self.removed.iter().find(|removed| removed.address == *address);
         removed.map_or(0, |removed| removed.divergences)
     }
 
-    fn has_member_at(&self, address: SocketAddr) -> bool {
-        self.members.iter().any(|(member, _)| member.address == address)
+    /// Whether a member has that address.
+    #[must_use]
+    pub fn has_member_at(&self, address: &Address) -> bool {
+        self.members.iter().any(|(member, _)| member.address == *address)
     }
 
     /// Returns the id of this view.
     #[must_use]
-    pub const fn id(&self) -> ViewId {
+    pub fn id(&self) -> ViewId {
         ViewId {
             cluster: self.cluster,
             recovery_epoch: self.recovery_epoch,
             fork: self.fork.id,
             number: self.number,
+            creator: self.creator().map(|member| member.id),
         }
+    }
+
+    /// Whether the cluster still waits for a majority of its founders. It serves no clients then.
+    #[must_use]
+    pub const fn is_provisional(&self) -> bool {
+        !self.founders.is_empty()
+    }
+
+    /// Returns the replica that created this provisional cluster; `None` once it is established.
+    #[must_use]
+    pub fn creator(&self) -> Option<&Member> {
+        self.voters().next().filter(|_| self.is_provisional())
+    }
+
+    /// Returns the addresses of all members.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<Address> {
+        self.members.iter().map(|(member, _)| member.address.clone()).collect()
     }
 
     /// Returns the member with that id.
@@ -447,7 +496,7 @@ mod tests {
         let mut times = |at_ms, reason| {
             view.apply(Change::Add(member(2, 2)));
             remove(&mut view, 2, at_ms, reason);
-            view.divergences(address)
+            view.divergences(&address)
         };
         assert_eq!(times(1, RemovalReason::Diverged), 1);
         assert_eq!(times(2, RemovalReason::Diverged), 2);

@@ -53,17 +53,17 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the leader if it is a witness, and why no replica with objects can lead.
 pub(crate) fn leader(base: &Base) -> Option<LeadingWitness> {
-    let address = base.leading_witness()?.address;
+    let address = base.leading_witness()?.address.clone();
     let mut silent = Vec::new();
     let mut left_behind = Vec::new();
     for member in base.view().voters_with_objects().filter(|member| member.id != base.id()) {
         if !base.is_reachable(member.id) {
-            silent.push(member.address);
+            silent.push(member.address.clone());
             continue;
         }
         // Only the leader knows how far the others are.
         if base.consensus.is_leader() && !can_catch_up(member.id, base) {
-            left_behind.push(member.address);
+            left_behind.push(member.address.clone());
         }
     }
     Some(LeadingWitness { address, silent, left_behind })

@@ -15,7 +15,7 @@
 //! | `counter.d` | A, AAAA | the replicas, under the name of the object's class |
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use concoord_core::view::{Member, ReplicaId, View};
 use domain::base::iana::{Class, Rtype};
@@ -92,10 +92,28 @@ pub(crate) enum Found<'a> {
     Outside,
 }
 
+/// A member with an IP address.
+#[derive(Clone, Copy)]
+struct Node {
+    id: ReplicaId,
+    address: SocketAddr,
+    is_name_server: bool,
+}
+
+impl Node {
+    fn of(member: &Member) -> Option<Self> {
+        Some(Self {
+            id: member.id,
+            address: member.address.as_ip()?,
+            is_name_server: member.domain.is_some(),
+        })
+    }
+}
+
 impl Zone {
     /// The records of a cluster with that view, leader and class of its object. `domain` is as
     /// [`parse_domain`] returns it; `ttl` is how long resolvers may cache records that change with
-    /// the view, in seconds.
+    /// the view, in seconds. Members that advertise a name are omitted, so resolve names first.
     ///
     /// Returns `None` if no member serves calls: then keep the previous zone.
     ///
@@ -109,16 +127,17 @@ impl Zone {
         domain: &str,
         ttl: u32,
     ) -> Option<Self> {
-        let mut replicas: Vec<&Member> = view.voters().filter(|member| !member.witness).collect();
+        let mut replicas: Vec<Node> = view.voters_with_objects().filter_map(Node::of).collect();
         replicas.sort_by_key(|member| (Some(member.id) != leader, member.address));
         if replicas.is_empty() {
             return None;
         }
-        let mut name_servers: Vec<&Member> = view
+        let mut name_servers: Vec<Node> = view
             .members
             .iter()
             .map(|(member, _)| member)
             .filter(|member| member.domain.as_deref() == Some(domain))
+            .filter_map(Node::of)
             .collect();
         if name_servers.is_empty() {
             // A zone must have name servers. The view does not list them yet if a replica was only
@@ -166,7 +185,7 @@ impl Zone {
         }
     }
 
-    fn add_addresses(&mut self, name: &Name, ttl: Ttl, members: &[&Member]) {
+    fn add_addresses(&mut self, name: &Name, ttl: Ttl, members: &[Node]) {
         for member in members {
             match member.address.ip().to_canonical() {
                 IpAddr::V4(ip) => self.add(name.clone(), ttl, A::new(ip)),
@@ -175,7 +194,7 @@ impl Zone {
         }
     }
 
-    fn add_name_servers(&mut self, name_servers: &[&Member]) {
+    fn add_name_servers(&mut self, name_servers: &[Node]) {
         let soa = Soa::new(
             self.below("ns1"),
             self.below("hostmaster"),
@@ -197,11 +216,11 @@ impl Zone {
         }
     }
 
-    fn add_replicas(&mut self, replicas: &[&Member], leader: Option<ReplicaId>) {
+    fn add_replicas(&mut self, replicas: &[Node], leader: Option<ReplicaId>) {
         let domain = self.domain.clone();
         let ttl = self.ttl;
         self.add_addresses(&domain, ttl, replicas);
-        for member in replicas {
+        for &member in replicas {
             let is_leader = Some(member.id) == leader;
             if is_leader {
                 self.add_addresses(&self.below("leader"), ttl, &[member]);
@@ -307,11 +326,11 @@ fn label(class: &str) -> Option<String> {
 }
 
 /// All nodes, in the format of the first `ConCoord` release.
-fn nodes(name_servers: &[&Member], replicas: &[&Member]) -> String {
+fn nodes(name_servers: &[Node], replicas: &[Node]) -> String {
     let mut nodes = Vec::new();
     for member in name_servers {
         // Without a name server, these are replicas that answer no queries.
-        if member.domain.is_some() {
+        if member.is_name_server {
             nodes.push(format!("NAMESERVER {}", member.address));
         }
     }

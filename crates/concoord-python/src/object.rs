@@ -56,7 +56,13 @@ impl State {
         run: impl FnOnce(&mut dyn Object, &mut Context<'_>) -> T,
     ) -> T {
         self.index += 1;
-        let step = Step { index: self.index, number: self.index, time_ms: now, clock_ms: now };
+        let step = Step {
+            index: self.index,
+            number: self.index,
+            time_ms: now,
+            clock_ms: now,
+            ..Step::default()
+        };
         let mut effects = Vec::new();
         let call = CallId { session: SESSION, sequence };
         let mut context = Context::new(step, call, concoord::thread_number(), &mut effects);

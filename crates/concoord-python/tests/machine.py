@@ -76,7 +76,11 @@ class Machine(ExitStack):
 
     def start(self, user: str, line: str, *, host: str = "", ready: str = "connected.") -> None:
         """Start a line of the shell. Its first line of output must contain `ready`."""
-        assert ready in self._spawn(self._command(user, line, host)).stdout.readline()
+        assert ready in self.spawn(user, line, host=host).stdout.readline()
+
+    def spawn(self, user: str, line: str, *, host: str = "") -> subprocess.Popen[str]:
+        """Start a line of the shell, with pipes for its input and output."""
+        return self._spawn(self._command(user, line, host))
 
     def _spawn(self, command: list[str]) -> subprocess.Popen[str]:
         pipe = subprocess.PIPE

@@ -62,7 +62,7 @@ class ScriptedReplica:
         with connection, connection.makefile("rb") as incoming:
             try:
                 incoming.read(int.from_bytes(incoming.read(2), "little"))  # the token
-                assert incoming.read(8) == b"\xc0\xcdcncrd\x01"
+                assert incoming.read(8) == b"\xc0\xcdcncrd\x02"
                 hello = self._message(incoming)
                 hello.varint()
                 wanted = hello.text() if hello.varint() else self.interface.name
@@ -84,11 +84,11 @@ class ScriptedReplica:
         return Reader(incoming.read(struct.unpack_from("<I", header)[0]))
 
     def _welcome(self) -> bytes:
-        here = varint(0) + bytes([127, 0, 0, 1]) + varint(self.port)
+        here = text(f"127.0.0.1:{self.port}")
         members = varint(1) + here
         return (
             varint(0) + varint(1) + here + varint(1) + here + members
-            + text(self.interface.name) + varint(10_000)
+            + text(self.interface.name) + varint(10_000) + varint(1)
         )  # fmt: skip
 
     def _answer(self, request: Reader) -> bytes | None:

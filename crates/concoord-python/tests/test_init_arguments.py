@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import multiprocessing
 import pickle
 import sys
@@ -14,15 +15,13 @@ import tencounter
 
 import concoord
 from concoord import aio
-from concoord.exception import LimitError, SessionExpiredError
+from concoord.exception import ConcoordError, LimitError
 from concoord.proxy.barrier import Barrier
 from concoord.proxy.counter import Counter
 from concoord.proxy.semaphore import Semaphore
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from cluster import Cluster as Replicas
 
 
@@ -112,31 +111,12 @@ def test_object_has_its_limit_again_after_a_restart_without_state() -> None:
     with Cluster(1) as cluster:
         semaphore = Semaphore(cluster.address, name="jobs", value=3)
         cluster.restart()
-        # A copy of the proxy makes the first call.
+        # A copy has a new client. The old one stays with its cluster.
         copy = pickle.loads(pickle.dumps(semaphore))
-        assert call_after_restart(copy.getvalue) == 3
-        assert call_after_restart(semaphore.getvalue) == 3
+        assert copy.getvalue() == 3
+        with contextlib.suppress(ConcoordError):
+            semaphore.getvalue()  # may report the end of the session first
+        with pytest.raises(ConcoordError, match="belongs to another cluster"):
+            semaphore.getvalue()
         copy.close()
-
-        async def work() -> None:
-            awaited = aio.Semaphore(cluster.address, name="tasks", value=2)
-            assert await awaited.getvalue() == 2
-            await asyncio.to_thread(cluster.restart)
-            try:
-                value = await awaited.getvalue()
-            except SessionExpiredError:
-                value = await awaited.getvalue()
-            assert value == 2
-            await awaited.close()
-
-        asyncio.run(work())
-        assert call_after_restart(semaphore.getvalue) == 3
         semaphore.close()
-
-
-def call_after_restart(method: Callable[[], int]) -> int:
-    """Call a method. The first call after a restart may raise `SessionExpiredError`."""
-    try:
-        return method()
-    except SessionExpiredError:
-        return method()

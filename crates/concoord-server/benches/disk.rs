@@ -88,11 +88,7 @@ fn write(file: &File, number: usize, sync: bool) {
 
 /// Writes each batch with [`Storage`] and waits until it is persisted, as a single call does.
 fn through_the_log(folder: &Path) -> Method {
-    let owner = FolderOwner {
-        class: "a.B".into(),
-        address: ([127, 0, 0, 1], 14000).into(),
-        witness: false,
-    };
+    let owner = FolderOwner { class: "a.B".into(), witness: false };
     let (mut storage, _) = Storage::open(folder, owner).unwrap();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let mut last = 0;

@@ -1,12 +1,13 @@
 //! The configuration of a replica.
 
 use std::ffi::OsString;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_auth::Credentials;
+use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
 use concoord_core::limits;
 use concoord_core::objects;
@@ -34,11 +35,13 @@ pub(crate) const GREETING: Duration = Duration::from_millis(300);
 pub struct ReplicaConfig {
     /// The address at which clients and peers reach this replica. It differs from that of the
     /// listener if the listener has a wildcard address or is behind an address translation.
-    pub advertise: SocketAddr,
-    /// Members of the cluster to join. If this is empty and there are no `join_names`, the replica
-    /// starts a new cluster.
-    pub bootstrap: Vec<SocketAddr>,
-    /// Domain names of members of the cluster to join. They are looked up until it has joined.
+    pub advertise: Address,
+    /// Members of the cluster to join. If this is empty and there are no `join_names` or
+    /// `founders`, the replica starts a new cluster alone.
+    pub bootstrap: Vec<Address>,
+    /// The sorted addresses of the replicas that found a cluster together, including this one.
+    pub founders: Vec<Address>,
+    /// Domain names of members of the cluster to join. They are looked up while there is no leader.
     pub join_names: Option<Bootstrap>,
     /// The backup that a new cluster starts with.
     pub restore: Option<(SnapshotMetadata, Snapshot)>,
@@ -56,6 +59,8 @@ pub struct ReplicaConfig {
     pub session_timeout: Duration,
     /// Silence after which a member is removed, if the others have a quorum.
     pub dead_timeout: Duration,
+    /// Whether `dead_timeout` also applies to durable members.
+    pub removes_durable: bool,
     /// Size of the log in bytes after which a durable replica writes a snapshot.
     pub snapshot_bytes: usize,
     /// Whether it remains a learner until an operator promotes it.
@@ -147,10 +152,11 @@ fn refuse(reason: impl Into<String>) -> Result<(), ConfigError> {
 impl ReplicaConfig {
     /// Creates a configuration with default values for everything else.
     #[must_use]
-    pub fn new(advertise: SocketAddr, object: ObjectSpec) -> Self {
+    pub fn new(advertise: Address, object: ObjectSpec) -> Self {
         Self {
             advertise,
             bootstrap: Vec::new(),
+            founders: Vec::new(),
             join_names: None,
             restore: None,
             data_dir: None,
@@ -160,6 +166,7 @@ impl ReplicaConfig {
             object,
             session_timeout: limits::SESSION_TIMEOUT,
             dead_timeout: limits::DEAD_TIMEOUT,
+            removes_durable: false,
             snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
             learner: false,
             refused_is_dead: false,
@@ -174,14 +181,17 @@ impl ReplicaConfig {
     /// # Errors
     /// If it is invalid. The message says what to change.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let advertise = self.advertise;
-        let joins = !self.bootstrap.is_empty() || self.join_names.is_some();
-        if advertise.ip().is_unspecified() || advertise.port() == 0 {
+        let advertise = &self.advertise;
+        let joins =
+            !self.bootstrap.is_empty() || self.join_names.is_some() || !self.founders.is_empty();
+        if advertise.as_ip().is_some_and(|address| address.ip().is_unspecified())
+            || advertise.port() == 0
+        {
             return refuse(format!(
                 "other hosts can't reach {advertise}: name the address that clients use"
             ));
         }
-        if self.bootstrap.contains(&advertise) {
+        if self.bootstrap.contains(advertise) {
             return refuse(format!(
                 "{advertise} is the address of this replica: name another one to join, or none to \
                  start a cluster"
@@ -241,7 +251,7 @@ mod tests {
     #[test]
     fn replica_can_not_join_itself() {
         let mut config = config();
-        config.bootstrap = vec![config.advertise];
+        config.bootstrap = vec![config.advertise.clone()];
         assert!(refusal(&config).contains("is the address of this replica"));
     }
 

@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use concoord::tokio::resolve;
 use concoord::transport::open_unix_socket;
 use concoord_auth::{Channel, ClusterKey, Identity, Token};
+use concoord_core::address::Address;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use socket2::SockRef;
@@ -32,6 +34,8 @@ pub(crate) enum DialError {
     Socket(#[from] io::Error),
     #[error(transparent)]
     Read(#[from] ReadError),
+    #[error("its name has no address: {0}")]
+    Name(io::Error),
     #[error("no answer within {DIAL_TIMEOUT:?}")]
     NoAnswer,
     #[error(
@@ -51,7 +55,7 @@ impl DialError {
     pub(crate) fn is_refusal(&self) -> Option<bool> {
         match self {
             Self::Socket(error) => Some(error.kind() == io::ErrorKind::ConnectionRefused),
-            Self::NoAnswer => Some(false),
+            Self::Name(_) | Self::NoAnswer => Some(false),
             Self::Read(_) | Self::NoCommonKey | Self::Welcome(_) | Self::Partial(_) => None,
         }
     }
@@ -96,7 +100,7 @@ impl Dialer {
     /// Connects to that address and exchanges hello and welcome.
     pub(crate) async fn dial(
         &self,
-        address: SocketAddr,
+        address: &Address,
         purpose: Purpose,
     ) -> Result<(Rc<Connection>, Reader, Welcome), DialError> {
         match timeout(DIAL_TIMEOUT, self.greet(address, purpose)).await {
@@ -107,9 +111,10 @@ impl Dialer {
 
     async fn greet(
         &self,
-        address: SocketAddr,
+        address: &Address,
         purpose: Purpose,
     ) -> Result<(Rc<Connection>, Reader, Welcome), DialError> {
+        let address = resolve(address, DIAL_TIMEOUT).await.map_err(DialError::Name)?;
         // Try each key: the peer may have missed a key rotation.
         let keys: Vec<ClusterKey> = self.keys.ring().keys().cloned().collect();
         for key in keys {

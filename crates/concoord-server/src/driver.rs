@@ -6,7 +6,6 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_auth::KeyFileError;
+use concoord_core::address::Address;
 use concoord_core::code::Code;
 use concoord_core::durable::{Recovered, Snapshot};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
@@ -126,7 +126,7 @@ pub async fn run(
             End::Restart(addresses, reason) => {
                 tracing::warn!("this replica restarts as a new member: {reason}");
                 disk.discard(&addresses)?;
-                bootstrap = addresses;
+                bootstrap = [addresses, config.bootstrap.clone()].concat();
             }
         }
     }
@@ -144,17 +144,14 @@ impl Disk {
             // An earlier incarnation opened the folder and has discarded its state.
             return Ok(None);
         }
-        let owner = FolderOwner {
-            class: config.object.class.clone(),
-            address: config.advertise,
-            witness: config.object.witness,
-        };
+        let owner =
+            FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
         let (storage, recovered) = Storage::open(folder, owner)?;
         self.0 = Some(storage);
         Ok(recovered)
     }
 
-    fn discard(&mut self, rejoin: &[SocketAddr]) -> Result<(), StorageError> {
+    fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
         self.0.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
     }
 
@@ -206,7 +203,7 @@ enum End {
     /// The process is done: `Ok` if the replica was stopped, `Err` if it can't continue.
     Stop(Result<String, String>),
     /// The replica discards its state and joins the cluster again through these addresses.
-    Restart(Vec<SocketAddr>, String),
+    Restart(Vec<Address>, String),
 }
 
 /// One incarnation of the replica. A new one begins when the replica has to join again.
@@ -231,7 +228,7 @@ impl Driver {
         endpoint: &Endpoint,
         config: &ReplicaConfig,
         disk: &mut Disk,
-        mut bootstrap: Vec<SocketAddr>,
+        mut bootstrap: Vec<Address>,
         backup: Option<(SnapshotMetadata, Snapshot)>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
@@ -259,7 +256,11 @@ impl Driver {
         }
         if let (Some(storage), None) = (&disk.0, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
-            bootstrap.extend(storage.rejoin());
+            bootstrap.extend_from_slice(storage.rejoin());
+        }
+        if hosting.object.is_none() && local_code.interfaces.is_empty() {
+            // Without a class, a founder can only join.
+            bootstrap.extend_from_slice(&config.founders);
         }
         let member = Member {
             process: process.clone(),
@@ -267,7 +268,7 @@ impl Driver {
             learner: config.learner,
             witness: config.object.witness,
             domain: endpoint.dns.domain.clone(),
-            ..Member::new(disk.replica_id()?, config.advertise)
+            ..Member::new(disk.replica_id()?, config.advertise.clone())
         };
         let core = Config { bootstrap, restore, ..core_config(config, member)? };
         let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
@@ -332,7 +333,7 @@ impl Driver {
                     self.inbox.post(Event::Leave);
                 }
                 () = &mut leave_timeout, if leaving => {
-                    let reason = "stopped; the other members have not confirmed that it left";
+                    let reason = "stopped; the other members have not answered in time";
                     return End::Stop(Ok(reason.into()));
                 }
             }
@@ -479,6 +480,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         session_secret,
         member,
         bootstrap: Vec::new(),
+        founders: config.founders.clone(),
         restore: None,
         seed: random()?,
         tick: TICK,
@@ -486,6 +488,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         heartbeat: HEARTBEAT,
         session_timeout: config.session_timeout,
         dead_timeout: config.dead_timeout,
+        removes_durable: config.removes_durable,
         snapshot_bytes: config.snapshot_bytes,
         disk_timeout: DISK_TIMEOUT,
         worker_timeout: config.object.worker.diagnosis_timeout(),
@@ -494,16 +497,14 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
     })
 }
 
-/// Looks up the names of other replicas until this one has joined the cluster.
-///
-/// A replica that recovered its state looks them up once, too: if all members that it knew were
-/// replaced, only the names lead to the current ones.
+/// Looks up the names of other replicas whenever this one has no leader. If all members that it
+/// knew have moved or were replaced, only the names lead to the current ones.
 async fn look_up(names: Bootstrap, replica: ReplicaHandle, inbox: Inbox) {
     let mut last_error = String::new();
     loop {
         match concoord::tokio::look_up(&names, LOOK_UP_TIMEOUT).await {
             Ok(addresses) => {
-                inbox.post(Event::Found(addresses));
+                inbox.post(Event::Found(addresses.into_iter().map(Address::Ip).collect()));
                 last_error.clear();
             }
             // Log each error once, not at every attempt.
@@ -513,10 +514,10 @@ async fn look_up(names: Bootstrap, replica: ReplicaHandle, inbox: Inbox) {
             }
             Err(_) => {}
         }
-        if last_error.is_empty() && !replica.is_joining() {
-            return;
-        }
         tokio::time::sleep(LOOK_UP_PAUSE).await;
+        while replica.has_leader() {
+            tokio::time::sleep(LOOK_UP_PAUSE).await;
+        }
     }
 }
 

@@ -255,7 +255,7 @@ mod tests {
             number: 3,
             members: vec![(replica.clone(), Role::Voter)],
             removed: Vec::new(),
-            dismissed: Vec::new(),
+            ..View::default()
         };
         Status {
             class: "a.B".into(),

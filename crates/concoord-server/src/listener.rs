@@ -9,13 +9,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::transport::listen_on_same_host;
 use concoord_auth::{Channel, Identity};
+use concoord_core::address::Address;
 use concoord_core::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
 use concoord_core::protocol::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, getrlimit};
@@ -28,6 +29,7 @@ use crate::access::{AuditLog, Authenticator, Denial, ReplicaKeys, Source};
 use crate::clients::Clients;
 use crate::connection::{Connection, ReadError, Reader};
 use crate::http_endpoints::{self, HttpClient};
+use crate::own_address::local_address;
 use crate::peers::IncomingPeers;
 
 /// Maximum number of strangers. Each may take about 100 KiB during its TLS handshake.
@@ -66,15 +68,16 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Also listens for clients of the same host. If `tcp` listens on all addresses of the host,
-    /// these clients use the `advertised` one.
+    /// these clients use the `advertised` one, or 127.0.0.1 if that is not local.
     pub(crate) fn new(
         tcp: TcpListener,
         metrics: Option<TcpListener>,
-        advertised: SocketAddr,
+        advertised: &Address,
     ) -> io::Result<Self> {
         let mut address = tcp.local_addr()?;
         if address.ip().is_unspecified() {
-            address = advertised;
+            address = local_address(advertised)
+                .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, address.port()).into());
         }
         let same_host = listen_on_same_host(address).and_then(UnixListener::from_std);
         if let Err(error) = &same_host {
@@ -221,7 +224,7 @@ impl Acceptor {
                 return Some(Authenticated { connection, reader, identity, source, hello });
             }
             Err(HelloError::Version(version)) => {
-                tracing::debug!("{source} uses version {version} of the protocol");
+                tracing::debug!("{source} uses version {version} of the handshake");
                 connection.send(&Welcome::Refused(other_version(version)));
             }
             Err(error) => tracing::debug!("{source} sent no valid hello: {error}"),
@@ -313,7 +316,7 @@ async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
 enum HelloError {
     #[error("its first bytes are not those of ConCoord")]
     Preamble,
-    #[error("it uses version {0} of the protocol")]
+    #[error("it uses version {0} of the handshake")]
     Version(u8),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -323,7 +326,7 @@ async fn read_hello(reader: &mut Reader) -> Result<Hello, HelloError> {
     while reader.pending.len() < PREAMBLE.len() {
         reader.fill().await?;
     }
-    // The preamble consists of a name of 7 bytes, and of one byte with the version of the protocol.
+    // The preamble consists of a name of 7 bytes, and of one byte with the version of the handshake.
     let preamble = reader.pending.split_to(PREAMBLE.len());
     if preamble.get(..7) != PREAMBLE.get(..7) {
         return Err(HelloError::Preamble);
@@ -339,7 +342,7 @@ async fn read_hello(reader: &mut Reader) -> Result<Hello, HelloError> {
 fn other_version(version: u8) -> String {
     let own = PREAMBLE.last().copied().unwrap_or_default();
     format!(
-        "this replica uses version {own} of the protocol, and you use version {version}: install \
+        "this replica uses version {own} of the handshake, and you use version {version}: install \
          the same release on both sides"
     )
 }

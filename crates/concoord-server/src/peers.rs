@@ -11,9 +11,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
 use concoord_core::protocol::{FrameError, PeerHello, PeerMessage, Purpose, Welcome, read_message};
@@ -28,13 +29,16 @@ use crate::replica_handle::ReplicaHandle;
 use crate::snapshot_transfer::{self, SnapshotReceiver};
 use crate::task::Task;
 
+/// Pause before a name without an address is resolved again.
+const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Connections to and from the peers of one replica.
 pub(crate) struct Peers {
     outgoing: Rc<OutgoingPeers>,
     incoming: Rc<IncomingPeers>,
     outbox: Outbox,
     /// One task for each address and purpose.
-    contacts: BTreeMap<(SocketAddr, Purpose), Task>,
+    contacts: BTreeMap<(Address, Purpose), Task>,
     /// Snapshots that are being sent.
     transfers: BTreeMap<ReplicaId, Task>,
 }
@@ -66,12 +70,12 @@ impl Peers {
     /// Keeps a connection to each of these contacts, and closes all others. The expected id of a
     /// contact is ignored: the replica that answers sends its id.
     pub(crate) fn follow(&mut self, contacts: &[Contact]) {
-        let wanted = |address, purpose| {
-            contacts.iter().any(|contact| contact.address == address && contact.purpose == purpose)
+        let wanted = |address: &Address, purpose| {
+            contacts.iter().any(|contact| contact.address == *address && contact.purpose == purpose)
         };
-        self.contacts.retain(|(address, purpose), _| wanted(*address, *purpose));
+        self.contacts.retain(|(address, purpose), _| wanted(address, *purpose));
         self.outgoing.streams.borrow_mut().retain(|_, (address, connection)| {
-            let stays = wanted(*address, Purpose::Stream);
+            let stays = wanted(address, Purpose::Stream);
             if !stays {
                 // The last message may tell the peer why it is removed.
                 connection.flush();
@@ -80,8 +84,8 @@ impl Peers {
             stays
         });
         for Contact { address, purpose, .. } in contacts {
-            self.contacts.entry((*address, *purpose)).or_insert_with(|| {
-                Task::spawn(Rc::clone(&self.outgoing).keep_connected(*address, *purpose))
+            self.contacts.entry((address.clone(), *purpose)).or_insert_with(|| {
+                Task::spawn(Rc::clone(&self.outgoing).keep_connected(address.clone(), *purpose))
             });
         }
     }
@@ -149,23 +153,25 @@ struct OutgoingPeers {
     dialer: Dialer,
     inbox: Inbox,
     /// By the id that the peer sent in its welcome.
-    streams: RefCell<BTreeMap<ReplicaId, (SocketAddr, Rc<Connection>)>>,
+    streams: RefCell<BTreeMap<ReplicaId, (Address, Rc<Connection>)>>,
 }
 
 impl OutgoingPeers {
     /// Keeps a connection to that address. Connects again when it breaks.
-    async fn keep_connected(self: Rc<Self>, address: SocketAddr, purpose: Purpose) {
+    async fn keep_connected(self: Rc<Self>, address: Address, purpose: Purpose) {
         let mut peer = None;
         let mut last_error = String::new();
         loop {
+            let mut is_unresolved = false;
             // If the peer is connected already through another of its addresses, don't open a stream
             // to this one. The two streams would replace each other for ever.
             let has_stream = peer.is_some_and(|id| self.streams.borrow().contains_key(&id));
             if purpose != Purpose::Stream || !has_stream {
-                let ended = self.connect(address, purpose, &mut peer).await;
+                let ended = self.connect(address.clone(), purpose, &mut peer).await;
                 if let Some(refused) = ended.as_ref().err().and_then(DialError::is_refusal) {
-                    self.inbox.post(Event::Unreached(address, refused));
+                    self.inbox.post(Event::Unreached(address.clone(), refused));
                 }
+                is_unresolved = matches!(ended, Err(DialError::Name(_)));
                 let has_other_keys = matches!(ended, Err(DialError::NoCommonKey));
                 let error = ended.map_or_else(|error| error.to_string(), |()| String::new());
                 // Log each error once, not at every attempt.
@@ -176,13 +182,20 @@ impl OutgoingPeers {
                 }
                 if has_other_keys {
                     // An operator may wait for this replica to join.
-                    self.inbox.post(Event::Welcomed(address, Welcome::Denied(error.clone())));
+                    self.inbox
+                        .post(Event::Welcomed(address.clone(), Welcome::Denied(error.clone())));
                 }
                 last_error = error;
             }
             // A replica of another cluster may answer greetings for ever, so they are less frequent.
             // A new first replica waits 300 ms for one.
-            let pause = if purpose == Purpose::Greet { 2 * REDIAL } else { REDIAL };
+            let pause = if is_unresolved {
+                RESOLVE_PAUSE
+            } else if purpose == Purpose::Greet {
+                2 * REDIAL
+            } else {
+                REDIAL
+            };
             tokio::time::sleep(pause).await;
         }
     }
@@ -191,12 +204,12 @@ impl OutgoingPeers {
     /// `peer` to the id of the replica.
     async fn connect(
         &self,
-        address: SocketAddr,
+        address: Address,
         purpose: Purpose,
         peer: &mut Option<ReplicaId>,
     ) -> Result<(), DialError> {
-        let (connection, mut reader, welcome) = self.dialer.dial(address, purpose).await?;
-        self.inbox.post(Event::Welcomed(address, welcome.clone()));
+        let (connection, mut reader, welcome) = self.dialer.dial(&address, purpose).await?;
+        self.inbox.post(Event::Welcomed(address.clone(), welcome.clone()));
         let Welcome::Peer { member, .. } = welcome else {
             return Err(DialError::Welcome(Box::new(welcome)));
         };
@@ -225,11 +238,11 @@ impl OutgoingPeers {
     async fn send_snapshot(
         self: Rc<Self>,
         to: ReplicaId,
-        address: SocketAddr,
+        address: Address,
         message: PeerMessage,
         snapshot: Snapshot,
     ) {
-        let sent = snapshot_transfer::send(&self.dialer, to, address, message, snapshot).await;
+        let sent = snapshot_transfer::send(&self.dialer, to, &address, message, snapshot).await;
         self.inbox.post(Event::SnapshotSent(to, sent));
     }
 }

@@ -52,8 +52,8 @@ impl ReplicaHandle {
         self.replica.borrow().session_secret()
     }
 
-    pub(crate) fn is_joining(&self) -> bool {
-        self.replica.borrow().is_joining()
+    pub(crate) fn has_leader(&self) -> bool {
+        self.replica.borrow().has_leader()
     }
 
     pub(crate) fn status_without_digest(&self) -> Status {

@@ -6,12 +6,12 @@
 //! are not delayed.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use std::{io, iter};
 
 use bytes::{Bytes, BytesMut};
+use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
 use concoord_core::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, HELLO_BYTES_MAX};
 use concoord_core::protocol::{
@@ -50,7 +50,7 @@ const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn send(
     dialer: &Dialer,
     to: ReplicaId,
-    address: SocketAddr,
+    address: &Address,
     message: PeerMessage,
     snapshot: Snapshot,
 ) -> bool {
@@ -69,7 +69,7 @@ pub(crate) async fn send(
 async fn try_send(
     dialer: &Dialer,
     to: ReplicaId,
-    address: SocketAddr,
+    address: &Address,
     message: PeerMessage,
     snapshot: Snapshot,
 ) -> Result<(), DialError> {
@@ -152,7 +152,7 @@ async fn send_chunks<M: Serialize>(
 async fn send_rest(
     dialer: &Dialer,
     to: ReplicaId,
-    address: SocketAddr,
+    address: &Address,
     transfer: &Transfer,
     snapshot: &Snapshot,
     received: &mut u64,

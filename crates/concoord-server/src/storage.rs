@@ -27,7 +27,6 @@ mod tests;
 
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::durable::{Persist, Recovered, Snapshot};
 use concoord_core::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -57,8 +57,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct FolderOwner {
     /// The class of the object.
     pub class: String,
-    /// The address of the replica.
-    pub address: SocketAddr,
+
     /// Whether the replica is a witness, which stores no object.
     pub witness: bool,
 }
@@ -195,7 +194,7 @@ impl Storage {
 
     /// Members of the cluster that the replica must join again, if it discarded its state.
     #[must_use]
-    pub fn rejoin(&self) -> &[SocketAddr] {
+    pub fn rejoin(&self) -> &[Address] {
         &self.identity.rejoin
     }
 
@@ -207,7 +206,7 @@ impl Storage {
     ///
     /// # Errors
     /// If the disk fails. The folder then completely belongs to either the old or the new replica.
-    pub fn discard(&mut self, rejoin: &[SocketAddr]) -> Result<(), StorageError> {
+    pub fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
         if self.threads.take().is_some_and(|threads| !threads.end(DISCARD_TIMEOUT)) {
             // A thread that still runs could write data of the old replica.
             return Err(self.folder.failed(io::ErrorKind::TimedOut.into()));

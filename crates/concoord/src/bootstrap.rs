@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use concoord_auth::{Credentials, contains_secret};
+use concoord_core::address::Address;
 
 use crate::Error;
 use crate::names::{self, DNS_PORT, parse_name};
@@ -114,6 +115,19 @@ impl Bootstrap {
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.addresses_with(&[])
+    }
+
+    /// Returns the addresses and names, sorted and without duplicates. A name without a port gets
+    /// the default port.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Address> {
+        let entries = self.endpoints.iter().filter_map(|endpoint| match endpoint {
+            Endpoint::Address(address) => Some(Address::Ip(*address)),
+            Endpoint::Name { host, port } => {
+                format!("{host}:{}", port.unwrap_or(DEFAULT_PORT)).parse().ok()
+            }
+        });
+        entries.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Looks up all names at the same time, and returns all addresses.

@@ -119,6 +119,8 @@ pub mod tokio;
 #[doc(hidden)]
 pub mod transport;
 
+#[doc(hidden)] // Only for the program `concoord`.
+pub use crate::names::resolve;
 pub use bootstrap::Bootstrap;
 pub use client::{
     CallOptions, Client, Completion, CompletionQueue, Options, PendingCall, PreparedCall,

@@ -26,6 +26,7 @@ mod query;
 mod resolver;
 
 use std::fmt::Write as _;
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::mpsc;
 use std::thread;
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 use crate::Error;
 use crate::bootstrap::{Bootstrap, DEFAULT_PORT, Endpoint};
 use crate::route::Route;
+use concoord_core::address::Address;
 use domain::base::iana::Rtype;
 use domain::rdata::Srv;
 pub(crate) use message::parse_name;
@@ -125,6 +127,37 @@ where
             on_result(nth, Err(format!("cannot start a thread to look it up: {error}")));
         }
     }
+}
+
+/// Resolves an advertised address with the C library. Of several IP addresses, returns the first
+/// IPv4 one.
+///
+/// # Errors
+/// If the name has no address, or none was found within `timeout`.
+pub fn resolve(address: &Address, timeout: Duration) -> io::Result<SocketAddr> {
+    let (result_tx, result_rx) = mpsc::channel();
+    start_resolving(address, move |result| drop(result_tx.send(result)))?;
+    result_rx.recv_timeout(timeout).map_err(|_| io::ErrorKind::TimedOut)?
+}
+
+/// Calls `on_result` with the result of [`resolve`]; for a name, from another thread.
+pub(crate) fn start_resolving(
+    address: &Address,
+    on_result: impl FnOnce(io::Result<SocketAddr>) + Send + 'static,
+) -> io::Result<()> {
+    match address.clone() {
+        Address::Ip(address) => on_result(Ok(address)),
+        Address::Name(host, port) => {
+            thread::Builder::new().name("concoord-name".into()).spawn(move || {
+                on_result((&*host, port).to_socket_addrs().and_then(|found| {
+                    found
+                        .min_by_key(SocketAddr::is_ipv6)
+                        .ok_or_else(|| io::ErrorKind::NotFound.into())
+                }));
+            })?;
+        }
+    }
+    Ok(())
 }
 
 impl Resolver {

@@ -19,6 +19,10 @@
 //!    follower, and stays until a new leader is reported.
 //! 4. If a replica stops answering, the client leaves it and tries the others first.
 //!
+//! Behind mapped ports or a proxy, the addresses that members advertise may drop all packets. So
+//! until the client has reached one of them, it tries the bootstrap first, and makes only one short
+//! attempt to move to the leader.
+//!
 //! # Bounds
 //!
 //! - Two followers may each name the other one as the leader. So a client moves at most
@@ -30,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::limits::MEMBERS_MAX;
 
 use crate::Error;
@@ -42,6 +47,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The same for all further rounds, for slow networks.
 const ATTEMPT_TIMEOUT_LATER: Duration = Duration::from_secs(2);
+
+/// The same for a move to the leader, until the client has reached an advertised address.
+const FIRST_MOVE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The pause after the first round. It doubles with each round, except while a replica reports that
 /// it will be ready soon.
@@ -77,7 +85,7 @@ pub(crate) enum Dial {
     /// results.
     LookUp,
     /// Connect to this address, within this time.
-    Connect { address: SocketAddr, within: Duration },
+    Connect { address: Address, within: Duration },
     /// Call `Session::dial` again at this time.
     WaitUntil(Duration),
     /// Nothing, until something else happens: no connection is needed, or there is one.
@@ -96,9 +104,11 @@ pub(crate) struct Route {
     /// Whether all names have been looked up since a replica last accepted the client.
     is_looked_up: bool,
     /// The members that a replica last reported. They may replace all addresses of the bootstrap.
-    members: Vec<SocketAddr>,
+    members: Vec<Address>,
+    /// Whether a member has ever accepted the client at its advertised address.
+    reaches_members: bool,
     /// The addresses that are left in this round.
-    untried: VecDeque<SocketAddr>,
+    untried: VecDeque<Address>,
     /// Whether all known addresses have been added to this round.
     has_added_known: bool,
     /// Whether an address has failed since a replica last accepted the client.
@@ -116,17 +126,17 @@ pub(crate) struct Route {
     /// Whether to use only the addresses of the bootstrap, and never to move to a leader.
     bootstrap_only: bool,
     /// The leader that the client is moving to.
-    moving_to: Option<SocketAddr>,
+    moving_to: Option<Address>,
     /// The last leader that could not be reached. The client stays with a replica that still names
     /// it.
-    unreachable_leader: Option<SocketAddr>,
+    unreachable_leader: Option<Address>,
     /// The addresses that refused a connection, and since when every attempt was refused.
-    refused: Option<(Duration, BTreeSet<SocketAddr>)>,
+    refused: Option<(Duration, BTreeSet<Address>)>,
     /// The replicas that stopped answering, in this order. The client does not move to them if a
     /// replica names one as the leader.
-    silent: Vec<SocketAddr>,
+    silent: Vec<Address>,
     /// How often each address has denied access since a replica last accepted the client's token.
-    denials: BTreeMap<SocketAddr, u32>,
+    denials: BTreeMap<Address, u32>,
     attempts: Attempts,
 }
 
@@ -148,7 +158,7 @@ impl Route {
     /// # Errors
     /// [`Error::Unreachable`] if none was found within `timeout`.
     pub(crate) fn into_addresses(self, timeout: Duration) -> Result<Vec<SocketAddr>, Error> {
-        let addresses = self.known();
+        let addresses = self.bootstrap.addresses_with(&self.found);
         let attempts = self.attempts;
         if addresses.is_empty() {
             return Err(Error::Unreachable { attempts, timeout });
@@ -177,7 +187,13 @@ impl Route {
             return self.look_up(now);
         }
         if let Some(address) = self.untried.pop_front() {
-            let within = if self.rounds == 0 { ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT_LATER };
+            let within = if !self.reaches_members && self.moving_to.as_ref() == Some(&address) {
+                FIRST_MOVE_TIMEOUT
+            } else if self.rounds == 0 {
+                ATTEMPT_TIMEOUT
+            } else {
+                ATTEMPT_TIMEOUT_LATER
+            };
             return Dial::Connect { address, within };
         }
         if self.known().is_empty() {
@@ -218,7 +234,7 @@ impl Route {
                 if self.has_added_known {
                     for address in new.into_iter().rev() {
                         self.untried.retain(|untried| *untried != address);
-                        self.untried.push_front(address);
+                        self.untried.push_front(address.into());
                     }
                 }
             }
@@ -227,9 +243,14 @@ impl Route {
         }
     }
 
-    fn known(&self) -> Vec<SocketAddr> {
-        let bootstrap = self.bootstrap.addresses_with(&self.found);
-        self.members.iter().copied().chain(bootstrap).collect()
+    fn known(&self) -> Vec<Address> {
+        let bootstrap = self.bootstrap.addresses_with(&self.found).into_iter().map(Address::Ip);
+        let members = self.members.iter().cloned();
+        if self.reaches_members {
+            members.chain(bootstrap).collect()
+        } else {
+            bootstrap.chain(members).collect()
+        }
     }
 
     fn add_known(&mut self) {
@@ -239,21 +260,21 @@ impl Route {
     }
 
     /// An attempt at this address failed.
-    pub(crate) fn failed(&mut self, address: SocketAddr, why: String) {
+    pub(crate) fn failed(&mut self, address: &Address, why: String) {
         self.refused = None;
         self.add_failure(address, why);
     }
 
     /// The host at this address refused the connection.
-    pub(crate) fn refused(&mut self, now: Duration, address: SocketAddr, why: String) {
-        self.refused.get_or_insert((now, BTreeSet::new())).1.insert(address);
+    pub(crate) fn refused(&mut self, now: Duration, address: &Address, why: String) {
+        self.refused.get_or_insert((now, BTreeSet::new())).1.insert(address.clone());
         self.add_failure(address, why);
     }
 
     /// The replica at this address denied access. Returns whether to give up.
-    pub(crate) fn denied(&mut self, address: SocketAddr, why: String) -> bool {
+    pub(crate) fn denied(&mut self, address: &Address, why: String) -> bool {
         self.failed(address, why);
-        let denials = self.denials.entry(address).or_default();
+        let denials = self.denials.entry(address.clone()).or_default();
         *denials += 1;
         if *denials < DENIALS_MAX {
             return false;
@@ -266,9 +287,9 @@ impl Route {
         &self.bootstrap
     }
 
-    fn add_failure(&mut self, address: SocketAddr, why: String) {
+    fn add_failure(&mut self, address: &Address, why: String) {
         self.has_failed = true;
-        if self.moving_to == Some(address) {
+        if self.moving_to.as_ref() == Some(address) {
             self.unreachable_leader = self.moving_to.take();
         }
         self.attempts.note(address.to_string(), why);
@@ -293,7 +314,7 @@ impl Route {
     }
 
     /// The replica at this address can't serve clients yet.
-    pub(crate) fn not_ready(&mut self, address: SocketAddr, why: String) {
+    pub(crate) fn not_ready(&mut self, address: &Address, why: String) {
         self.is_not_ready = true;
         self.denials.clear();
         self.failed(address, why);
@@ -303,17 +324,18 @@ impl Route {
     /// Returns whether to leave it for the leader.
     pub(crate) fn welcomed(
         &mut self,
-        address: SocketAddr,
-        leader: Option<SocketAddr>,
-        members: Vec<SocketAddr>,
+        address: &Address,
+        leader: Option<&Address>,
+        members: Vec<Address>,
     ) -> bool {
+        self.reaches_members |= members.contains(address);
         self.set_members(members);
         self.denials.clear();
         if let Some(leader) = leader
             && leader != address
             // The other replicas may not have noticed yet that their leader is dead.
-            && self.unreachable_leader != Some(leader)
-            && !self.silent.contains(&leader)
+            && self.unreachable_leader.as_ref() != Some(leader)
+            && !self.silent.contains(leader)
             && self.move_to(leader, address)
         {
             return true;
@@ -326,7 +348,7 @@ impl Route {
     }
 
     /// A replica reported the members that serve clients.
-    pub(crate) fn set_members(&mut self, mut members: Vec<SocketAddr>) {
+    pub(crate) fn set_members(&mut self, mut members: Vec<Address>) {
         if !self.bootstrap_only {
             members.truncate(MEMBERS_MAX);
             self.members = members;
@@ -334,19 +356,19 @@ impl Route {
     }
 
     /// The replica at `address` reported a new leader. Returns whether to leave it for the leader.
-    pub(crate) fn leader_changed(&mut self, leader: SocketAddr, address: SocketAddr) -> bool {
+    pub(crate) fn leader_changed(&mut self, leader: &Address, address: &Address) -> bool {
         leader != address && self.move_to(leader, address)
     }
 
     /// Some time after `leader` stopped answering, the replica at `address` still follows it.
     /// Returns whether to leave that replica for the leader. This happens once: if the leader can't
     /// be reached, the client stays until a new leader is reported.
-    pub(crate) fn return_to(&mut self, leader: SocketAddr, address: SocketAddr) -> bool {
-        self.silent.contains(&leader) && self.leader_changed(leader, address)
+    pub(crate) fn return_to(&mut self, leader: &Address, address: &Address) -> bool {
+        self.silent.contains(leader) && self.leader_changed(leader, address)
     }
 
     /// The connection to `address`, which had answered, broke. Tries all other addresses before it.
-    pub(crate) fn connection_lost(&mut self, address: SocketAddr, why: String) {
+    pub(crate) fn connection_lost(&mut self, address: &Address, why: String) {
         self.closed_without_answer = 0;
         self.silent.clear();
         self.leave(address, why);
@@ -354,12 +376,7 @@ impl Route {
 
     /// The connection to `address` broke before the replica had answered anything. Tries all other
     /// addresses before it. If this happens repeatedly, pauses first.
-    pub(crate) fn closed_without_answer(
-        &mut self,
-        now: Duration,
-        address: SocketAddr,
-        why: String,
-    ) {
+    pub(crate) fn closed_without_answer(&mut self, now: Duration, address: &Address, why: String) {
         self.silent.clear();
         self.leave(address, why);
         if self.closed_without_answer > 0 {
@@ -371,38 +388,33 @@ impl Route {
 
     /// The replica at `address`, which its peers know as `replica`, stopped answering. Tries all
     /// other addresses before it. Some of them may still name it as the leader.
-    pub(crate) fn stopped_answering(
-        &mut self,
-        address: SocketAddr,
-        replica: SocketAddr,
-        why: String,
-    ) {
-        self.silent.retain(|silent| ![address, replica].contains(silent));
-        self.silent.extend([address, replica]);
+    pub(crate) fn stopped_answering(&mut self, address: &Address, replica: &Address, why: String) {
+        self.silent.retain(|silent| ![address, replica].contains(&silent));
+        self.silent.extend([address.clone(), replica.clone()]);
         self.leave(address, why);
     }
 
-    fn leave(&mut self, address: SocketAddr, why: String) {
+    fn leave(&mut self, address: &Address, why: String) {
         self.start_round();
         self.unreachable_leader = None;
         self.attempts = Attempts::default();
         self.failed(address, why);
         self.has_added_known = true;
         self.add_known();
-        self.add(address);
+        self.add(address.clone());
         // The replicas that stopped answering come last, since each may cost the whole timeout. The
         // one that did so first comes first. Otherwise the client could alternate between two
         // followers for ever, while only the leader can answer.
         self.untried.make_contiguous().sort_by_key(|other| {
             let silence = self.silent.iter().position(|silent| silent == other);
-            (silence, *other == address)
+            (silence, other == address)
         });
     }
 
     /// Connects to `address` again, at once.
-    pub(crate) fn reconnect(&mut self, address: SocketAddr) {
+    pub(crate) fn reconnect(&mut self, address: &Address) {
         self.start_round();
-        self.add(address);
+        self.add(address.clone());
     }
 
     /// The replica answered a call. If its connection breaks, names are looked up at once.
@@ -421,21 +433,22 @@ impl Route {
     }
 
     /// Tries `leader` next, and then `from` again. Returns false if the client may not move.
-    fn move_to(&mut self, leader: SocketAddr, from: SocketAddr) -> bool {
-        if self.bootstrap_only || self.moves == MOVES_MAX {
+    fn move_to(&mut self, leader: &Address, from: &Address) -> bool {
+        let moves_max = if self.reaches_members { MOVES_MAX } else { 1 };
+        if self.bootstrap_only || self.moves >= moves_max {
             return false;
         }
         self.moves += 1;
-        self.moving_to = Some(leader);
+        self.moving_to = Some(leader.clone());
         self.unreachable_leader = None;
-        self.silent.retain(|silent| *silent != leader);
-        self.untried.retain(|address| *address != leader && *address != from);
-        self.untried.push_front(from);
-        self.untried.push_front(leader);
+        self.silent.retain(|silent| silent != leader);
+        self.untried.retain(|address| address != leader && address != from);
+        self.untried.push_front(from.clone());
+        self.untried.push_front(leader.clone());
         true
     }
 
-    fn add(&mut self, address: SocketAddr) {
+    fn add(&mut self, address: Address) {
         if !self.untried.contains(&address) {
             self.untried.push_back(address);
         }

@@ -15,6 +15,7 @@ use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Welcome, read_message, take_frame, write_frame,
 };
+use concoord_core::version::Version;
 use concoord_core::view::ClusterId;
 
 use crate::Value;
@@ -119,11 +120,12 @@ impl ClientConnection {
     pub(crate) fn welcome(&mut self, leader: SocketAddr, members: &[SocketAddr], timeout_ms: u64) {
         self.send(&Welcome::Client {
             cluster: ClusterId(1),
-            replica: self.address,
-            leader: Some(leader),
-            members: members.to_vec(),
+            replica: self.address.into(),
+            leader: Some(leader.into()),
+            members: members.iter().copied().map(Into::into).collect(),
             class: "Counter".into(),
             session_timeout_ms: timeout_ms,
+            version: Version::default(),
         });
     }
 

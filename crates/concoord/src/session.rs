@@ -182,8 +182,8 @@ pub(crate) struct Session {
     /// Since when the cluster has not answered for the session, although the connection broke or
     /// the replica reported that calls wait.
     no_contact_since: Option<Duration>,
-    /// Whether a replica of another cluster answered in this round.
-    saw_other_cluster: bool,
+    /// The error for queued calls, if a replica of another cluster answered in this round.
+    other_cluster: Option<Error>,
     output: BytesMut,
     done: VecDeque<Done>,
     /// Records what the callers hold. Only the session changes it. Others can read it without

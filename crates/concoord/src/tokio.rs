@@ -19,6 +19,7 @@ use ::tokio::sync::{mpsc, oneshot};
 use ::tokio::time::{Instant, sleep, timeout};
 use bytes::BytesMut;
 use concoord_auth::{Channel, Credentials};
+use concoord_core::address::Address;
 
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;
@@ -503,14 +504,23 @@ impl Socket {
 /// Opens a socket to one replica. The program `concoord` uses this, too.
 #[doc(hidden)]
 pub async fn connect(
-    address: SocketAddr,
+    address: Address,
     credentials: Credentials,
     within: Duration,
 ) -> ConnectResult {
+    let address = resolve(&address, within).await?;
     match connect_on_same_host(address, &credentials) {
         Ok((stream, channel)) => Ok((TcpStream::from_std(stream)?, channel)),
         Err(_) => Ok((connect_by_tcp(address, within).await?, tls_channel(&credentials)?)),
     }
+}
+
+/// Resolves an advertised address without blocking. The program `concoord` uses this, too.
+#[doc(hidden)]
+pub async fn resolve(address: &Address, within: Duration) -> io::Result<SocketAddr> {
+    let (result_tx, result_rx) = oneshot::channel();
+    names::start_resolving(address, move |result| drop(result_tx.send(result)))?;
+    timeout(within, result_rx).await?.map_err(io::Error::other)?
 }
 
 async fn connect_by_tcp(address: SocketAddr, within: Duration) -> io::Result<TcpStream> {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::limits::MEMBERS_MAX;
 use crate::protocol::HealthProblem;
-use crate::view::{Process, ReplicaId, View};
+use crate::view::{Member, Process, ReplicaId, View};
 
 /// A restarted service or a changed route may refuse some connections, too.
 const REFUSALS_MIN: u32 = 5;
@@ -38,6 +38,8 @@ pub(crate) struct Liveness {
     met: BTreeSet<ReplicaId>,
     /// Since when silence counts for all: this replica became the leader, or was paused before.
     reset: Duration,
+    /// What each peer said about itself in its last handshake. It may be newer than the view.
+    announced: BTreeMap<ReplicaId, Member>,
     /// The processes that spoke for each member, and whether each has ended.
     processes: BTreeMap<ReplicaId, Vec<(Process, bool)>>,
     /// Members whose stream broke, with the connections that were refused since.
@@ -106,6 +108,19 @@ impl Liveness {
         self.refusals.retain(|id, _| is_member(id));
         self.refused.retain(is_member);
         self.problems.retain(|id, _| is_member(id));
+    }
+
+    /// Records what a peer has said about itself in a handshake.
+    pub(crate) fn announce(&mut self, peer: Member, view: &View) {
+        // Keep other peers as long as there is room: a later view may contain them.
+        if self.announced.len() >= 4 * MEMBERS_MAX {
+            self.announced.retain(|id, _| view.member(*id).is_some());
+        }
+        self.announced.insert(peer.id, peer);
+    }
+
+    pub(crate) fn announced(&self, id: ReplicaId) -> Option<&Member> {
+        self.announced.get(&id)
     }
 
     pub(crate) fn retain_processes(&mut self, is_known: impl Fn(&ReplicaId) -> bool) {

@@ -13,9 +13,9 @@
 //! - `forks.txt`: two operators do
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::address::Address;
 use crate::base::Base;
 use crate::call::ConnectionId;
 use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
@@ -58,21 +58,19 @@ pub(super) enum RequestProgress {
 impl OpenRequest {
     /// Starts a request: looks up the member by its id or address. Returns the response if there is
     /// nothing to wait for.
-    pub(super) fn new(request: AdminRequest, base: &Base) -> Result<Self, AdminResponse> {
+    pub(super) fn new(request: &AdminRequest, base: &Base) -> Result<Self, AdminResponse> {
         let view = base.view();
         // Name the member by its id: another replica may get the address before the request ends.
         let (request, address) = match request {
             AdminRequest::Remove(who) => {
                 let Member { id, address, .. } = find_member(who, view)?;
-                (AdminRequest::Remove(MemberSelector::Id(*id)), *address)
+                (AdminRequest::Remove(MemberSelector::Id(*id)), address)
             }
             AdminRequest::Promote(who) => {
                 let Member { id, address, .. } = find_member(who, view)?;
-                (AdminRequest::Promote(MemberSelector::Id(*id)), *address)
+                (AdminRequest::Promote(MemberSelector::Id(*id)), address)
             }
-            AdminRequest::Add(address)
-                if find_member(MemberSelector::Address(address), view).is_ok() =>
-            {
+            AdminRequest::Add(address) if view.has_member_at(address) => {
                 return Err(AdminResponse::Refused(format!(
                     "{address} is already a member; if its replica is dead, remove it first"
                 )));
@@ -81,8 +79,8 @@ impl OpenRequest {
                 let text = format!("the cluster already has {MEMBERS_MAX} members, the maximum");
                 return Err(AdminResponse::Refused(text));
             }
-            AdminRequest::Add(address) => (request, address),
-            AdminRequest::ForceSolo => (request, base.config().member.address),
+            AdminRequest::Add(address) => (request.clone(), address),
+            AdminRequest::ForceSolo => (request.clone(), &base.config().member.address),
         };
         Ok(Self {
             request,
@@ -99,7 +97,7 @@ impl OpenRequest {
     /// Checks whether the view contains the change.
     pub(super) fn progress(&self, not_ready: Option<&NotReady>, base: &Base) -> RequestProgress {
         let name = &self.name;
-        let response = match self.request {
+        let response = match &self.request {
             AdminRequest::Add(address) => self.check_join(address, not_ready, base),
             AdminRequest::Remove(member) if role_of(member, base.view()).is_none() => {
                 AdminResponse::Done(format!("{name} is removed"))
@@ -129,12 +127,12 @@ impl OpenRequest {
 
     fn check_join(
         &self,
-        address: SocketAddr,
+        address: &Address,
         not_ready: Option<&NotReady>,
         base: &Base,
     ) -> AdminResponse {
         let members = &base.view().members;
-        match members.iter().find(|(member, _)| member.address == address) {
+        match members.iter().find(|(member, _)| member.address == *address) {
             Some((_, Role::Voter)) => return AdminResponse::Done(format!("{address} is a voter")),
             Some((Member { learner: true, .. }, Role::Learner)) => {
                 return AdminResponse::Done(format!("{address} is a learner and stays one"));
@@ -184,19 +182,19 @@ impl OpenRequest {
 }
 
 /// Returns the member that an operator names, or the response if there is none.
-fn find_member(who: MemberSelector, view: &View) -> Result<&Member, AdminResponse> {
+fn find_member<'a>(who: &MemberSelector, view: &'a View) -> Result<&'a Member, AdminResponse> {
     let mut members = view.members.iter().map(|(member, _)| member);
     let found = match who {
-        MemberSelector::Id(id) => members.find(|member| member.id == id),
-        MemberSelector::Address(address) => members.find(|member| member.address == address),
+        MemberSelector::Id(id) => members.find(|member| member.id == *id),
+        MemberSelector::Address(address) => members.find(|member| member.address == *address),
     };
     found.ok_or_else(|| AdminResponse::Refused(format!("{who} is not a member")))
 }
 
 /// Returns the role of a member that an [`OpenRequest`] names.
-fn role_of(member: MemberSelector, view: &View) -> Option<Role> {
+fn role_of(member: &MemberSelector, view: &View) -> Option<Role> {
     match member {
-        MemberSelector::Id(id) => view.role(id),
+        MemberSelector::Id(id) => view.role(*id),
         MemberSelector::Address(_) => None,
     }
 }
@@ -208,7 +206,7 @@ pub(super) fn not_now(not_ready: Option<&NotReady>) -> AdminResponse {
 
 /// Describes that an operator made this replica continue alone.
 pub(super) fn describe_forced_solo(base: &Base, recovery_epoch: u64) -> String {
-    let address = base.config().member.address;
+    let address = base.config().member.address.clone();
     format!("an operator made {address} continue alone, in recovery epoch {recovery_epoch}")
 }
 
@@ -255,25 +253,25 @@ impl AdminRequests {
     }
 
     /// Ends all copies of a request. Returns their operators, and the address of the member.
-    pub(super) fn end(&mut self, request: AdminRequest) -> Vec<(ConnectionId, String)> {
-        let ended = self.0.extract_if(.., |_, open| open.request == request);
+    pub(super) fn end(&mut self, request: &AdminRequest) -> Vec<(ConnectionId, String)> {
+        let ended = self.0.extract_if(.., |_, open| open.request == *request);
         ended.map(|(connection, open)| (connection, open.name)).collect()
     }
 
     /// Returns the addresses of replicas to be added. They join as soon as they are greeted.
-    pub(super) fn invited(&self) -> impl Iterator<Item = SocketAddr> {
-        self.0.values().filter_map(|open| match open.request {
-            AdminRequest::Add(address) => Some(address),
+    pub(super) fn invited(&self) -> impl Iterator<Item = Address> {
+        self.0.values().filter_map(|open| match &open.request {
+            AdminRequest::Add(address) => Some(address.clone()),
             AdminRequest::Remove(_) | AdminRequest::Promote(_) | AdminRequest::ForceSolo => None,
         })
     }
 
-    fn invitations(&mut self, to: SocketAddr) -> impl Iterator<Item = &mut OpenRequest> {
-        self.0.values_mut().filter(move |open| open.request == AdminRequest::Add(to))
+    fn invitations(&mut self, to: &Address) -> impl Iterator<Item = &mut OpenRequest> {
+        self.0.values_mut().filter(move |open| open.request == AdminRequest::Add(to.clone()))
     }
 
     /// A replica to be added has answered the greeting.
-    pub(super) fn invitation_answered(&mut self, address: SocketAddr, welcome: &Welcome) {
+    pub(super) fn invitation_answered(&mut self, address: &Address, welcome: &Welcome) {
         for open in self.invitations(address) {
             open.welcome = Some(welcome.clone());
             // It may join now, even if this replica learns no more of it.
@@ -282,7 +280,7 @@ impl AdminRequests {
     }
 
     /// A connection to a replica to be added has failed.
-    pub(super) fn invitation_failed(&mut self, address: SocketAddr, refused: bool) {
+    pub(super) fn invitation_failed(&mut self, address: &Address, refused: bool) {
         for open in self.invitations(address).filter(|open| open.welcome.is_none()) {
             open.refusals += u32::from(refused);
             open.silent |= !refused;

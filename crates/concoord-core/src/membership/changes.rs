@@ -1,14 +1,16 @@
 //! The changes of the members that the leader considers, and the next one that it proposes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::address::Address;
 use crate::base::Base;
 use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
 use crate::protocol::{AdminRequest, HealthProblem, MemberSelector};
 use crate::readiness::list;
 use crate::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
+
+use super::founding;
 
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
@@ -46,11 +48,11 @@ pub(super) enum Objection {
     #[error("no request for a leader")]
     NotForLeader,
     #[error("{0} does not answer")]
-    Silent(SocketAddr),
+    Silent(Address),
     #[error("{0} can't start a worker for the object: see its log")]
-    NoWorker(SocketAddr),
+    NoWorker(Address),
     #[error("{address} is {behind} entries behind: try again when it has caught up")]
-    Lagging { address: SocketAddr, behind: u64 },
+    Lagging { address: Address, behind: u64 },
     #[error("it is the only voter with objects: stop it to end the cluster")]
     OnlyVoter,
     #[error(
@@ -58,7 +60,7 @@ pub(super) enum Objection {
          and {} do not",
         list(.silent)
     )]
-    NoQuorum { others: usize, needed: usize, silent: Vec<SocketAddr> },
+    NoQuorum { others: usize, needed: usize, silent: Vec<Address> },
 }
 
 impl Changes {
@@ -87,21 +89,21 @@ impl Changes {
     }
 
     /// Returns the addresses of the joining replicas that this leader has not reached.
-    pub(super) fn unreached(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(super) fn unreached(&self) -> impl Iterator<Item = Address> {
         let requests = self.joining.values().filter(|request| !request.is_reached);
-        requests.map(|request| request.member.address)
+        requests.map(|request| request.member.address.clone())
     }
 
     /// That replica has answered at that address. Returns whether this leader had not reached it
     /// before.
-    pub(super) fn reached(&mut self, address: SocketAddr, id: ReplicaId) -> bool {
+    pub(super) fn reached(&mut self, address: &Address, id: ReplicaId) -> bool {
         let request = self.joining.get_mut(&id);
-        let Some(request) = request.filter(|request| request.member.address == address) else {
+        let Some(request) = request.filter(|request| request.member.address == *address) else {
             return false;
         };
         let is_new = !std::mem::replace(&mut request.is_reached, true);
         // Earlier requests came from processes that have ended.
-        self.joining.retain(|other, request| *other == id || request.member.address != address);
+        self.joining.retain(|other, request| *other == id || request.member.address != *address);
         is_new
     }
 
@@ -141,8 +143,8 @@ impl Changes {
         }
     }
 
-    pub(super) fn is_requested(&self, request: AdminRequest) -> bool {
-        self.requested.contains_key(&request)
+    pub(super) fn is_requested(&self, request: &AdminRequest) -> bool {
+        self.requested.contains_key(request)
     }
 
     /// Drops requests that are no longer repeated. Returns whether a request to join was among
@@ -162,7 +164,11 @@ impl Changes {
 
     /// Returns the change that this leader must propose now, if there is one.
     pub(super) fn next(&mut self, base: &Base) -> Option<Change> {
-        self.removal(base).or_else(|| self.promotion(base)).or_else(|| self.addition(base))
+        self.removal(base)
+            .or_else(|| self.promotion(base))
+            .or_else(|| update(base))
+            .or_else(|| self.addition(base))
+            .or_else(|| self.version_raise(base))
     }
 
     fn removal(&self, base: &Base) -> Option<Change> {
@@ -178,7 +184,7 @@ impl Changes {
         // An operator's request comes first.
         for (member, _) in others.clone() {
             let request = AdminRequest::Remove(MemberSelector::Id(member.id));
-            if self.is_requested(request) && self.objection(request, base).is_none() {
+            if self.is_requested(&request) && self.objection(&request, base).is_none() {
                 return Some((member.id, RemovalReason::Dismissed));
             }
         }
@@ -204,15 +210,16 @@ impl Changes {
         }
         // A dead or replaced member no longer votes, so its removal needs no responsiveness check:
         // the cluster loses no vote, and the quorum does not grow. The voters that commit the
-        // removal are also a quorum after it. A dead durable member stays until it is replaced or
-        // silent, since it may be started again with its log.
+        // removal are also a quorum after it. A dead durable member stays a member, since it may be
+        // started again with its log.
         if base.liveness.is_dead(id) && !member.durable {
             return Some(RemovalReason::Died);
         }
-        if self.is_replaced(member) {
+        if self.is_replaced(base.latest(member)) {
             return Some(RemovalReason::Replaced);
         }
-        if base.is_silent(id) && (is_learner || may_remove_silent_voter(base)) {
+        let may_time_out = !member.durable || base.config().removes_durable;
+        if may_time_out && base.is_silent(id) && (is_learner || may_remove_silent_voter(base)) {
             return Some(RemovalReason::Silent);
         }
         None
@@ -238,6 +245,9 @@ impl Changes {
     /// Promotes a learner that has caught up with the log, unless it must stay a learner.
     fn promotion(&mut self, base: &Base) -> Option<Change> {
         let view = base.view();
+        if view.is_provisional() && !founding::has_majority(base) {
+            return None;
+        }
         // With one replica with objects, a witness as the second voter would only add a possible
         // failure.
         let is_witness_useful = view.voters_with_objects().count() >= 2;
@@ -258,8 +268,13 @@ impl Changes {
             let stays = member.learner || member.witness && !is_witness_useful;
             if since + CATCH_UP_MAX >= now
                 && base.heard_within(id, CATCH_UP_MAX)
-                && (!stays || self.is_requested(AdminRequest::Promote(MemberSelector::Id(id))))
+                && (!stays || self.is_requested(&AdminRequest::Promote(MemberSelector::Id(id))))
             {
+                if view.is_provisional() {
+                    // The other learners must store this entry before they become voters. Until
+                    // then they may abandon the cluster.
+                    self.goals.clear();
+                }
                 return Some(Change::Promote(id));
             }
             // It was too slow, or stays a learner: measure it again up to the present end.
@@ -285,8 +300,9 @@ impl Changes {
         }
         for JoinRequest { member, first_request, is_reached, .. } in self.joining.values() {
             // A replica that has diverged repeatedly must wait.
-            let delay = rejoin_delay(view.divergences(member.address));
+            let delay = rejoin_delay(view.divergences(&member.address));
             if *is_reached
+                && member.versions.check(view.version).is_ok()
                 && view.member(member.id).is_none()
                 && *first_request + delay <= base.now()
             {
@@ -296,12 +312,25 @@ impl Changes {
         None
     }
 
+    /// Raises the cluster version to the highest one that all members and joining replicas support.
+    fn version_raise(&self, base: &Base) -> Option<Change> {
+        let view = base.view();
+        let mut members = view.members.iter().map(|(member, _)| base.latest(member));
+        let version =
+            members.clone().chain(self.joining()).map(|member| member.versions.max).min()?;
+        // A silent member may be restarting with an older release.
+        let is_due = version > view.version
+            && !view.is_provisional()
+            && members.all(|member| is_responsive(member.id, base));
+        is_due.then_some(Change::RaiseVersion(version))
+    }
+
     /// Returns the reason why this leader can't carry out the request of an operator; `None` if it
     /// can.
-    pub(super) fn objection(&self, request: AdminRequest, base: &Base) -> Option<Objection> {
+    pub(super) fn objection(&self, request: &AdminRequest, base: &Base) -> Option<Objection> {
         match request {
-            AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(id, base),
-            AdminRequest::Promote(MemberSelector::Id(id)) => self.objection_to_promotion(id, base),
+            AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(*id, base),
+            AdminRequest::Promote(MemberSelector::Id(id)) => self.objection_to_promotion(*id, base),
             AdminRequest::Add(_)
             | AdminRequest::Remove(_)
             | AdminRequest::Promote(_)
@@ -310,7 +339,7 @@ impl Changes {
     }
 
     fn objection_to_promotion(&self, id: ReplicaId, base: &Base) -> Option<Objection> {
-        let address = base.view().member(id)?.address;
+        let address = base.view().member(id)?.address.clone();
         if !heard_recently(id, base) {
             return Some(Objection::Silent(address));
         }
@@ -319,6 +348,17 @@ impl Changes {
         }
         self.lag(id, base).map(|behind| Objection::Lagging { address, behind })
     }
+}
+
+/// Updates a member that was restarted with another address, domain or release.
+fn update(base: &Base) -> Option<Change> {
+    base.view().members.iter().find_map(|(old, _)| {
+        let new = base.latest(old);
+        let differs =
+            new.address != old.address || new.domain != old.domain || new.versions != old.versions;
+        // The last handshake of a silent member may be older than the view.
+        (differs && is_responsive(old.id, base)).then(|| Change::Update(new.clone()))
+    })
 }
 
 fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
@@ -335,7 +375,7 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
     for voter in view.voters().filter(|voter| voter.id != id) {
         others += 1;
         if !heard_recently(voter.id, base) {
-            silent.push(voter.address);
+            silent.push(voter.address.clone());
         }
     }
     let needed = others / 2 + 1;

@@ -6,10 +6,10 @@
 //! and to the replicas that answered there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::FOUND_MAX;
+use crate::address::Address;
 use crate::base::{Base, Phase};
 use crate::events::Contact;
 use crate::limits::MEMBERS_MAX;
@@ -23,7 +23,7 @@ const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Contacts {
     /// The addresses to join through: those of `-b`, and those that its names were resolved to.
-    bootstrap: Vec<SocketAddr>,
+    bootstrap: Vec<Address>,
     /// Replicas outside of the view that must receive messages: those that a joining replica asks,
     /// and members of a later view.
     outsiders: BTreeMap<ReplicaId, Member>,
@@ -31,10 +31,12 @@ pub(super) struct Contacts {
     unchecked: BTreeMap<ReplicaId, ViewId>,
     /// The cluster that this replica is joining, once a peer has named it.
     cluster: Option<ViewId>,
-    /// Addresses to greet once, where members may be that this replica does not know.
-    to_greet: BTreeSet<SocketAddr>,
+    /// Addresses of `-b` to greet once, where members may be that this replica does not know.
+    to_greet: BTreeSet<Address>,
+    /// More addresses to greet once, from the last name lookup or from the view of a peer.
+    discovered: BTreeSet<Address>,
     /// The last problem of each kind with a peer that was logged: when, and for what reason.
-    logged_problems: BTreeMap<(SocketAddr, PeerProblem), (Duration, String)>,
+    logged_problems: BTreeMap<(Address, PeerProblem), (Duration, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,12 +50,12 @@ pub(super) enum PeerProblem {
 }
 
 impl Contacts {
-    pub(super) fn new(bootstrap: Vec<SocketAddr>) -> Self {
+    pub(super) fn new(bootstrap: Vec<Address>) -> Self {
         Self { bootstrap, ..Self::default() }
     }
 
     /// Adds addresses to join through.
-    pub(super) fn add_bootstrap(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
+    pub(super) fn add_bootstrap(&mut self, addresses: impl Iterator<Item = Address>) {
         // Move known addresses to the end, where they count as the latest ones.
         for address in addresses {
             self.bootstrap.retain(|before| *before != address);
@@ -62,13 +64,13 @@ impl Contacts {
         self.bootstrap.drain(..self.bootstrap.len().saturating_sub(FOUND_MAX));
     }
 
-    pub(super) fn is_bootstrap(&self, address: SocketAddr) -> bool {
-        self.bootstrap.contains(&address)
+    pub(super) fn is_bootstrap(&self, address: &Address) -> bool {
+        self.bootstrap.contains(address)
     }
 
-    /// Adds a replica outside of the view. Returns whether it is new.
+    /// Adds a replica outside of the view. Returns whether it is new or has changed.
     pub(super) fn add_outsider(&mut self, member: Member) -> bool {
-        self.outsiders.insert(member.id, member).is_none()
+        self.outsiders.insert(member.id, member.clone()) != Some(member)
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -115,30 +117,35 @@ impl Contacts {
         self.cluster = Some(view);
     }
 
-    pub(super) fn greet(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
+    pub(super) fn greet(&mut self, addresses: impl IntoIterator<Item = Address>) {
         self.to_greet.extend(addresses);
     }
 
+    /// Replaces the discovered addresses: earlier ones may be outdated.
+    pub(super) fn discover(&mut self, addresses: impl Iterator<Item = Address>) {
+        self.discovered = addresses.take(FOUND_MAX).collect();
+    }
+
     /// A replica at that address has answered. Returns whether it was to be greeted once.
-    pub(super) fn greeted(&mut self, address: SocketAddr) -> bool {
-        self.to_greet.remove(&address)
+    pub(super) fn greeted(&mut self, address: &Address) -> bool {
+        self.to_greet.remove(address) | self.discovered.remove(address)
     }
 
     /// Whether a problem with a peer must be logged now.
     pub(super) fn logs_problem(
         &mut self,
-        peer: SocketAddr,
+        peer: &Address,
         problem: PeerProblem,
         reason: &str,
         now: Duration,
     ) -> bool {
         let logged = &mut self.logged_problems;
         logged.retain(|_, (since, _)| *since + PROBLEM_LOG_INTERVAL > now);
-        let is_new = logged.get(&(peer, problem)).is_none_or(|(_, last)| last != reason);
+        let is_new = logged.get(&(peer.clone(), problem)).is_none_or(|(_, last)| last != reason);
         // Anybody may connect, from any address.
         let has_room = logged.len() < 4 * MEMBERS_MAX;
         if is_new && has_room {
-            logged.insert((peer, problem), (now, reason.to_owned()));
+            logged.insert((peer.clone(), problem), (now, reason.to_owned()));
         }
         is_new && has_room
     }
@@ -147,7 +154,7 @@ impl Contacts {
     /// `to_greet`, and streams to some replicas that are not members.
     pub(super) fn list<'a>(
         &self,
-        to_greet: impl Iterator<Item = SocketAddr>,
+        to_greet: impl Iterator<Item = Address>,
         non_members: impl Iterator<Item = &'a Member>,
         base: &Base,
     ) -> Vec<Contact> {
@@ -157,18 +164,23 @@ impl Contacts {
         }
         let mut contacts: BTreeSet<Contact> = BTreeSet::new();
         if let Some(view) = base.joined_view() {
-            let former = view.removed_unreplaced().map(|removed| removed.address);
-            for address in former.chain(self.to_greet.iter().copied()).chain(to_greet) {
+            let former = view.removed_unreplaced().map(|removed| &removed.address);
+            let known = former.chain(&self.to_greet).chain(&self.discovered).chain(&view.founders);
+            for address in known.cloned().chain(to_greet) {
                 contacts.insert(Contact { address, id: None, purpose: Purpose::Greet });
             }
-            contacts.extend(view.members.iter().map(|(member, _)| stream_to(member)));
+            contacts.extend(view.members.iter().map(|(member, _)| stream_to(base.latest(member))));
             contacts.extend(self.outsiders.values().map(stream_to));
             contacts.extend(non_members.map(stream_to));
         } else if base.phase() == Phase::Joining {
             let bootstrap = &self.bootstrap;
             for address in bootstrap {
                 // Any replica may answer there.
-                contacts.insert(Contact { address: *address, id: None, purpose: Purpose::Stream });
+                contacts.insert(Contact {
+                    address: address.clone(),
+                    id: None,
+                    purpose: Purpose::Stream,
+                });
             }
             let others =
                 self.outsiders.values().filter(|member| !bootstrap.contains(&member.address));
@@ -181,6 +193,6 @@ impl Contacts {
     }
 }
 
-const fn stream_to(member: &Member) -> Contact {
-    Contact { address: member.address, id: Some(member.id), purpose: Purpose::Stream }
+fn stream_to(member: &Member) -> Contact {
+    Contact { address: member.address.clone(), id: Some(member.id), purpose: Purpose::Stream }
 }

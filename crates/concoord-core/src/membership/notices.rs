@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::SocketAddr;
 
 use tracing::Level;
 
+use crate::address::Address;
 use crate::base::Base;
 use crate::readiness::MissingVoters;
+use crate::version::Version;
 use crate::view::{Change, RemovalReason, View};
 
 /// Ticks between two comparisons. Shorter events are not logged.
@@ -20,17 +21,20 @@ const COMPARE_TICKS: u64 = 10;
 /// Something that an operator reads about in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Notice {
-    NewLeader(SocketAddr, u64),
+    NewLeader(Address, u64),
     QuorumLost(MissingVoters),
     QuorumRegained,
     /// The leader has lost contact with that member.
-    ContactLost(SocketAddr),
+    ContactLost(Address),
     /// The leader has contact with that member again.
-    ContactRegained(SocketAddr),
-    Joined(SocketAddr),
+    ContactRegained(Address),
+    Joined(Address),
     /// A replica joined at the address of a removed member.
-    Rejoined(SocketAddr),
-    Removed(SocketAddr, RemovalReason),
+    Rejoined(Address),
+    Removed(Address, RemovalReason),
+    /// A member has moved from the first address to the second.
+    Moved(Address, Address),
+    VersionRaised(Version),
 }
 
 impl Notice {
@@ -47,6 +51,8 @@ impl Notice {
             | Self::ContactRegained(_)
             | Self::Joined(_)
             | Self::Rejoined(_)
+            | Self::Moved(..)
+            | Self::VersionRaised(_)
             | Self::Removed(..) => Level::INFO,
         }
     }
@@ -63,6 +69,8 @@ impl fmt::Display for Notice {
             Self::Joined(address) => write!(f, "{address} joined the cluster"),
             Self::Rejoined(address) => write!(f, "{address} rejoined the cluster"),
             Self::Removed(address, reason) => write!(f, "{address} was removed: {reason}"),
+            Self::Moved(from, to) => write!(f, "{from} moved to {to}"),
+            Self::VersionRaised(version) => write!(f, "raised the cluster version to {version}"),
         }
     }
 }
@@ -71,21 +79,21 @@ impl fmt::Display for Notice {
 #[derive(Clone, Debug, Default)]
 struct Situation {
     /// The leader and its term.
-    leader: Option<(SocketAddr, u64)>,
+    leader: Option<(Address, u64)>,
     /// The missing replicas, if there is no quorum.
     missing: Option<MissingVoters>,
     /// Only at the leader: members with which it has contact.
-    heard: BTreeSet<SocketAddr>,
+    heard: BTreeSet<Address>,
     /// Only at the leader: members with which it has no contact.
-    silent: BTreeSet<SocketAddr>,
+    silent: BTreeSet<Address>,
 }
 
 /// The situation that was noted last.
 #[derive(Default)]
 pub(super) struct Notices {
-    leader: Option<(SocketAddr, u64)>,
+    leader: Option<(Address, u64)>,
     lacks_quorum: bool,
-    silent: BTreeSet<SocketAddr>,
+    silent: BTreeSet<Address>,
 }
 
 impl Notices {
@@ -102,9 +110,9 @@ impl Notices {
         let Situation { leader, missing, heard, silent } = now;
         let mut news = Vec::new();
         if leader != self.leader
-            && let Some((address, term)) = leader
+            && let Some((address, term)) = leader.clone()
         {
-            self.leader = leader;
+            self.leader.clone_from(&leader);
             news.push(Notice::NewLeader(address, term));
         }
         match missing {
@@ -119,8 +127,8 @@ impl Notices {
             }
             Some(_) | None => {}
         }
-        news.extend(silent.difference(&self.silent).copied().map(Notice::ContactLost));
-        news.extend(self.silent.intersection(&heard).copied().map(Notice::ContactRegained));
+        news.extend(silent.difference(&self.silent).cloned().map(Notice::ContactLost));
+        news.extend(self.silent.intersection(&heard).cloned().map(Notice::ContactRegained));
         self.silent = silent;
         news
     }
@@ -137,16 +145,16 @@ fn situation(base: &Base) -> Situation {
     let mut situation = Situation {
         leader: leader
             .and_then(|id| view.member(id))
-            .map(|leader| (leader.address, base.consensus.term())),
+            .map(|leader| (leader.address.clone(), base.consensus.term())),
         missing: if leader.is_some() || is_electing { None } else { base.missing_voters() },
         ..Situation::default()
     };
     if base.consensus.is_leader() {
         for (member, _) in view.members.iter().filter(|(member, _)| member.id != me) {
             if base.heard_within(member.id, 2 * silence) {
-                situation.heard.insert(member.address);
+                situation.heard.insert(member.address.clone());
             } else {
-                situation.silent.insert(member.address);
+                situation.silent.insert(member.address.clone());
             }
         }
     }
@@ -163,14 +171,19 @@ pub(super) fn note_change(change: &Change, base: &mut Base) {
 fn notice_of(view: &View, change: &Change) -> Option<Notice> {
     match change {
         Change::Add(member) => {
-            let address = member.address;
+            let address = member.address.clone();
             let is_back = view.removed_unreplaced().any(|removed| removed.address == address);
             Some(if is_back { Notice::Rejoined(address) } else { Notice::Joined(address) })
         }
         Change::Remove { id, reason, .. } => {
-            view.member(*id).map(|member| Notice::Removed(member.address, *reason))
+            view.member(*id).map(|member| Notice::Removed(member.address.clone(), *reason))
         }
         Change::Promote(_) => None,
+        Change::Update(new) => {
+            let old = view.member(new.id).filter(|old| old.address != new.address)?;
+            Some(Notice::Moved(old.address.clone(), new.address.clone()))
+        }
+        Change::RaiseVersion(version) => Some(Notice::VersionRaised(*version)),
     }
 }
 
@@ -178,7 +191,7 @@ fn notice_of(view: &View, change: &Change) -> Option<Notice> {
 mod tests {
     use super::*;
 
-    fn address(number: u16) -> SocketAddr {
+    fn address(number: u16) -> Address {
         ([127, 0, 0, 1], number).into()
     }
 

@@ -7,12 +7,14 @@
 //! - It accepts a replica that has no view yet, and one with a compatible view.
 //! - It tells a replica that was removed, or that has an earlier recovery epoch. That one deletes
 //!   its state and joins again.
-//! - It refuses a replica of another cluster, of another fork, or with another default class.
+//! - It refuses a replica of another cluster, of another fork, with another default class, or
+//!   without support for the cluster version.
 //!
 //! A first replica that is started again after a crash would start a second cluster. So members
 //! greet the addresses of removed members, and such a replica joins the cluster that greets it
 //! ([`follows_greeting`]).
 
+use super::founding::is_empty_founder;
 use tracing::Level;
 
 use crate::base::{Base, Phase};
@@ -48,7 +50,16 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
         return refusal;
     }
     if hello.member.id == me.id {
-        return Welcome::Refused("that is this replica itself".into());
+        // A name in `-b` may resolve to all replicas, including this one.
+        return Welcome::NotYet("that is this replica itself".into());
+    }
+    if let Some(answer) = check_founding(hello, facts.joins, base) {
+        return answer;
+    }
+    if let Some(Err(error)) =
+        base.joined_view().map(|view| hello.member.versions.check(view.version))
+    {
+        return Welcome::Refused(error.to_string());
     }
     if base.consensus.is_going_solo() {
         return Welcome::NotYet("this replica is about to continue alone".into());
@@ -90,6 +101,33 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
             Welcome::Refused(format!("this is cluster {own}, not {other}, {why}"))
         }
     }
+}
+
+/// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.
+fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Option<Welcome> {
+    let config = base.config();
+    let ours = base.joined_view().map(View::id).or_else(|| joins.copied());
+    let must_wait = match (ours, hello.view_id) {
+        (None, None) if base.phase() == Phase::Joining && is_empty_founder(joins, base) => {
+            let address = config.member.address.clone();
+            return Some(Welcome::Empty { address, founders: config.founders.clone() });
+        }
+        (None, None) => false,
+        // Only founders join a provisional cluster, and only through its creator.
+        (None, Some(theirs)) => theirs.creator.is_some_and(|id| id != hello.member.id),
+        (Some(ours), None) => ours.creator.is_some_and(|id| {
+            id != base.id() || !base.view().founders.contains(&hello.member.address)
+        }),
+        (Some(ours), Some(theirs)) if ours.cluster == theirs.cluster => false,
+        (Some(ours), Some(theirs)) => match base.joined_view() {
+            // The peer must abandon its provisional cluster, and join this one.
+            Some(view) if !view.is_provisional() && theirs.creator.is_some() => {
+                return Some(Welcome::Removed(view.clone()));
+            }
+            _ => ours.creator.or(theirs.creator).is_some(),
+        },
+    };
+    must_wait.then(|| Welcome::NotYet(NotReady::Founding.to_string()))
 }
 
 fn accept(base: &Base) -> Welcome {
@@ -181,10 +219,12 @@ pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
     let is_fresh = match base.phase() {
         // A replica that restores a backup starts a new cluster.
         Phase::AwaitingGreeting { .. } => base.config().restore.is_none(),
-        Phase::Joined => is_untouched(base),
+        Phase::Joined => is_untouched(base) && !base.view().is_provisional(),
         Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
     };
-    is_fresh && hello.view_id.is_some()
+    is_fresh
+        && hello.member.id != base.id()
+        && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
 }
 
 /// Returns the log level for a refused peer. A fork of the same cluster is an error.

@@ -1,11 +1,11 @@
 //! The messages between clients and replicas.
 
 use std::fmt;
-use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::object::Interface;
 use crate::snapshot::{SnapshotHeader, SnapshotMetadata};
@@ -82,10 +82,10 @@ impl fmt::Debug for KeyChange {
 }
 
 /// A request of an operator to change the members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AdminRequest {
     /// Add the replica at this address. It was started alone.
-    Add(SocketAddr),
+    Add(Address),
     /// Remove this member. It does not join again by itself.
     Remove(MemberSelector),
     /// Promote this learner to a voter.
@@ -107,12 +107,12 @@ impl fmt::Display for AdminRequest {
 }
 
 /// Selects a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberSelector {
     /// By its id.
     Id(ReplicaId),
     /// By its address.
-    Address(SocketAddr),
+    Address(Address),
 }
 
 impl fmt::Display for MemberSelector {
@@ -169,7 +169,7 @@ pub enum Answer {
     /// The status of the replica.
     Status(Box<Status>),
     /// There is a new leader at this address. Sent without a request.
-    Leader(SocketAddr),
+    Leader(Address),
     /// Open calls wait. The text is the reason, for users. The calls continue as soon as possible.
     /// Sent without a request.
     Waiting(String),
@@ -184,7 +184,7 @@ pub enum Answer {
     /// There is no backup. The text is the reason, for operators.
     NoBackup(String),
     /// The replicas that serve clients have changed; these are all of them. Sent without a request.
-    Members(Vec<SocketAddr>),
+    Members(Vec<Address>),
     /// The password of a new session, for [`ClientHello::password`](super::ClientHello::password).
     /// The server sends it right before [`Answer::Opened`].
     Password(SessionPassword),

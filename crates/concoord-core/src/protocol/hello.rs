@@ -1,13 +1,14 @@
 //! The first messages of a connection, by which both sides identify themselves.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::Address;
 use crate::call::{Origin, SessionId, SessionPassword};
 use crate::code::Code;
 use crate::fingerprint::Fingerprint;
+use crate::version::{Version, Versions};
 use crate::view::{ClusterId, Member, View, ViewId};
 
 /// The first message of a connection.
@@ -32,6 +33,8 @@ pub struct ClientHello {
     pub password: SessionPassword,
     /// Host and program of the client. The replica adds the address.
     pub origin: Origin,
+    /// The protocol versions that the client supports.
+    pub versions: Versions,
 }
 
 /// The hello of a replica.
@@ -54,7 +57,7 @@ pub struct PeerHello {
 pub enum Purpose {
     /// To send messages.
     Stream,
-    /// To find out whether a new replica uses the address of a removed member.
+    /// To find out which replica uses an address. The connection ends after the welcome.
     Greet,
     /// To send one snapshot, so that heartbeats don't wait behind it. The sender starts with a
     /// [`Transfer`](super::Transfer). The receiver answers with [`Received`](super::Received), and gets the missing part in frames of
@@ -71,15 +74,17 @@ pub enum Welcome {
         /// The cluster.
         cluster: ClusterId,
         /// The replica that answers.
-        replica: SocketAddr,
+        replica: Address,
         /// The leader, if it is known. Calls are fastest there.
-        leader: Option<SocketAddr>,
+        leader: Option<Address>,
         /// All replicas that serve clients.
-        members: Vec<SocketAddr>,
+        members: Vec<Address>,
         /// The class of the default object.
         class: String,
         /// The session timeout in milliseconds.
         session_timeout_ms: u64,
+        /// The protocol version of this connection.
+        version: Version,
     },
     /// For a replica: the connection is accepted.
     Peer {
@@ -100,4 +105,11 @@ pub enum Welcome {
     NotYet(String),
     /// The key or token is not valid, or does not allow this connection. The text says what to do.
     Denied(String),
+    /// For a replica: the one that answers is a founder without data that knows of no cluster.
+    Empty {
+        /// Its address.
+        address: Address,
+        /// Its list of founders.
+        founders: Vec<Address>,
+    },
 }

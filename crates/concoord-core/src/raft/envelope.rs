@@ -342,6 +342,10 @@ pub(super) fn change_entry(change: &Change) -> Entry {
         Change::Add(member) => (ConfChangeType::AddLearnerNode, member.id),
         Change::Promote(id) => (ConfChangeType::AddNode, *id),
         Change::Remove { id, .. } => (ConfChangeType::RemoveNode, *id),
+        // The library ignores a change of this id, but still allows only one change at a time.
+        Change::Update(_) | Change::RaiseVersion(_) => {
+            (ConfChangeType::AddNode, ReplicaId(raft_rs::INVALID_ID))
+        }
     };
     let mut single = ConfChangeSingle::default();
     single.set_change_type(kind);

@@ -17,6 +17,7 @@ use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Snapshot, SnapshotSummary};
 use crate::error::RestoreError;
 use crate::session::{CallStatus, Sessions};
+use crate::version::Versions;
 use crate::view::View;
 
 /// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
@@ -25,6 +26,7 @@ const SKIPPED_MAX: usize = 64;
 /// The state of the state machine, without the objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
+    /// The first field: see [`Snapshot::version`].
     pub(crate) view: View,
     pub(crate) sessions: Sessions,
     /// The time of the last entry, milliseconds since 1970.
@@ -62,6 +64,7 @@ impl Snapshot {
     /// # Errors
     /// If this version can't decode the state.
     pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
+        Versions::SUPPORTED.check(self.version())?;
         State::decode(&self.state).map(|(state, _)| state.summary())
     }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_core::address::Address;
 use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId};
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::entry::Command;
@@ -232,6 +233,8 @@ fn config(durable: bool) -> Config {
         worker_timeout: WORKER_TIMEOUT,
         refused_is_dead: false,
         session_secret: [1; 32],
+        founders: Vec::new(),
+        removes_durable: false,
         greeting: Duration::ZERO,
     }
 }
@@ -682,14 +685,17 @@ fn malformed_entry_is_an_error() {
 fn newcomer_is_added_once_it_answers_at_its_address() {
     let mut harness = Harness::new(0);
     let members = |harness: &Harness| harness.replica.status().view.unwrap().members.len();
-    let address = "127.0.0.1:9".parse().unwrap();
-    let newcomer = Member { id: ReplicaId(77), address, ..config(false).member };
+    let address: Address = "127.0.0.1:9".parse().unwrap();
+    let newcomer = Member { id: ReplicaId(77), address: address.clone(), ..config(false).member };
     let answers = |member: &Member| {
-        Event::Welcomed(address, Welcome::Peer { member: member.clone(), view: None, code: None })
+        Event::Welcomed(
+            address.clone(),
+            Welcome::Peer { member: member.clone(), view: None, code: None },
+        )
     };
     harness.step(Event::Message(newcomer.id, PeerMessage::Join(newcomer.clone())));
     assert!(harness.replica.contacts().iter().any(|contact| contact.address == address));
-    harness.step(Event::Unreached(address, true));
+    harness.step(Event::Unreached(address.clone(), true));
     assert!(harness.notes.iter().any(|note| note.contains("can't connect to it")));
     harness.step(answers(&Member { id: ReplicaId(78), ..newcomer.clone() }));
     assert_eq!(members(&harness), 1, "another replica answers there");

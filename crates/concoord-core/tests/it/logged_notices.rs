@@ -37,7 +37,10 @@ fn each_replica_logs_a_removal_and_a_return_once() {
         assert_eq!(count(&world, node, &text), 1, "{:?}", world.notes);
     }
     let lost = world.view_of(other).unwrap().removed;
-    assert_eq!((lost.len(), lost[0].address, lost[0].reason), (1, address, RemovalReason::Silent));
+    assert_eq!(
+        (lost.len(), lost[0].address.clone(), lost[0].reason),
+        (1, address.clone(), RemovalReason::Silent)
+    );
 
     let bootstrap = vec![world.address(leader)];
     world.start(dead, bootstrap);

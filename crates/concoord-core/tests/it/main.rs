@@ -7,6 +7,7 @@
     reason = "a failed test stops and prints its seed"
 )]
 
+mod deployments;
 mod diverged_replicas;
 mod golden;
 mod history;
@@ -17,6 +18,7 @@ mod member_changes;
 #[cfg(false)] // `scripts/planted` enables it.
 mod planted;
 mod regressions;
+mod released_messages;
 mod sessions;
 mod sim;
 mod structure;

@@ -44,7 +44,7 @@ fn final_response(world: &World, connection: u64) -> Option<AdminResponse> {
 
 /// Sends an admin request and waits for its final response.
 pub(crate) fn run_admin(world: &mut World, node: usize, what: AdminRequest) -> AdminResponse {
-    let connection = send_admin(world, node, what);
+    let connection = send_admin(world, node, what.clone());
     world.run_until(20 * SECOND, |world| final_response(world, connection).is_some());
     let Some(report) = final_response(world, connection) else {
         panic!("{what:?} does not end: {:?}\n{}", world.answers(connection).last(), world.dump());
@@ -390,7 +390,7 @@ fn any_member_can_remove_a_member_which_does_not_return() {
             } else {
                 MemberSelector::Address(world.address(gone))
             };
-            assert_done(&run_admin(&mut world, asked, AdminRequest::Remove(who)));
+            assert_done(&run_admin(&mut world, asked, AdminRequest::Remove(who.clone())));
             world.run_for(2 * SECOND);
             assert_eq!(world.stopped(gone), Some(&Ok(StopReason::Dismissed)), "{}", world.dump());
             let left = (gone + 1) % 3;
@@ -436,7 +436,7 @@ fn member_is_removed_only_with_a_quorum_before_and_after() {
     world.pause(silent, 2 * SECOND);
     world.run_for(3 * SECOND / 2);
     let live = MemberSelector::Address(world.address(other));
-    assert_refused(&run_admin(&mut world, leader, AdminRequest::Remove(live)), "no quorum");
+    assert_refused(&run_admin(&mut world, leader, AdminRequest::Remove(live.clone())), "no quorum");
     world.run_for(5 * SECOND);
     assert_eq!(world.view_of(leader).unwrap().members.len(), 3);
 
@@ -467,7 +467,7 @@ fn learner_does_not_vote_until_it_is_promoted() {
         assert!(world.has_served(learner), "it does not serve clients\n{}", world.dump());
         check_calls(&mut world);
         let who = MemberSelector::Id(world.id(learner));
-        assert_done(&run_admin(&mut world, asked, AdminRequest::Promote(who)));
+        assert_done(&run_admin(&mut world, asked, AdminRequest::Promote(who.clone())));
         world.run_for(SECOND);
         assert!((0..3).all(|node| world.role(node, learner) == Some(Role::Voter)));
         assert_done(&run_admin(&mut world, asked, AdminRequest::Promote(who)));
@@ -516,7 +516,10 @@ fn learner_without_a_worker_is_not_promoted() {
     let who = MemberSelector::Id(world.id(learner));
     world.set_hosting(learner, Err("its source has changed".into()));
     world.run_for(3 * SECOND);
-    assert_refused(&run_admin(&mut world, 0, AdminRequest::Promote(who)), "can't start a worker");
+    assert_refused(
+        &run_admin(&mut world, 0, AdminRequest::Promote(who.clone())),
+        "can't start a worker",
+    );
     world.run_for(SECOND);
     assert_eq!(world.role(0, learner), Some(Role::Learner));
     world.set_hosting(learner, Ok(()));
@@ -535,7 +538,7 @@ fn replica_that_was_started_alone_is_added() {
         world.run_for(2 * SECOND);
         assert!(world.leads(newcomer), "it has a cluster of its own");
         let address = world.address(newcomer);
-        assert_done(&run_admin(&mut world, asked, AdminRequest::Add(address)));
+        assert_done(&run_admin(&mut world, asked, AdminRequest::Add(address.clone())));
         world.run_for(SECOND);
         assert_eq!(world.role(0, newcomer), Some(Role::Voter), "{}", world.dump());
         assert_refused(
@@ -558,7 +561,10 @@ fn refusal_to_add_a_replica_states_the_reason() {
     world.request(used, 1_000_000, Request::Open);
     world.run_for(SECOND);
     let address = world.address(used);
-    assert_refused(&run_admin(&mut world, 0, AdminRequest::Add(address)), "clients have used it");
+    assert_refused(
+        &run_admin(&mut world, 0, AdminRequest::Add(address.clone())),
+        "clients have used it",
+    );
     world.join(used);
     world.run_for(5 * SECOND);
     assert_refused(&run_admin(&mut world, 0, AdminRequest::Add(address)), "1 other members");
@@ -587,11 +593,12 @@ fn admin_requests_are_limited_in_total_and_per_connection() {
     world.request(
         0,
         open[0],
-        Request::Admin(AdminRequest::Remove(MemberSelector::Address(address))),
+        Request::Admin(AdminRequest::Remove(MemberSelector::Address(address.clone()))),
     );
     world.run_for(SECOND / 10);
     assert_refused(&final_response(&world, open[0]).unwrap(), "one request at a time");
-    let one_more = run_admin(&mut world, 0, AdminRequest::Remove(MemberSelector::Address(address)));
+    let one_more =
+        run_admin(&mut world, 0, AdminRequest::Remove(MemberSelector::Address(address.clone())));
     assert!(matches!(one_more, AdminResponse::NotNow(_)), "{one_more:?}");
     assert_eq!(world.view_of(0).unwrap().members.len(), 2);
     // They fail because nobody answers, and make room for others.

@@ -387,7 +387,7 @@ pub(crate) fn hidden_removal(world: &mut World) {
     let through = world.address(leader);
     for _ in 0..4 {
         for node in [sleeper, removed] {
-            world.start(node, vec![through]);
+            world.start(node, vec![through.clone()]);
         }
         let time = world.random.below(2 * SECOND);
         world.run_for(time);

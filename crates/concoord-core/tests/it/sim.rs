@@ -117,7 +117,7 @@ pub(crate) fn cluster(world: &mut World, replicas: usize) {
     world.start(0, vec![]);
     let first = world.address(0);
     for node in 1..replicas {
-        world.start(node, vec![first]);
+        world.start(node, vec![first.clone()]);
     }
     world.run_until(20 * SECOND, |world| (0..replicas).all(|node| world.has_served(node)));
     assert!(
@@ -394,7 +394,7 @@ fn contend(world: &mut World, fault: impl Fn(&mut World)) {
     world.check_lock_clients();
 }
 
-fn any_end(world: &mut World) -> End {
+pub(crate) fn any_end(world: &mut World) -> End {
     if world.random.chance(50) { End::Killed } else { End::PowerLost }
 }
 
@@ -409,7 +409,7 @@ pub(crate) fn restart_all(world: &mut World) {
     }
 }
 
-fn shuffled(world: &mut World, count: usize) -> Vec<usize> {
+pub(crate) fn shuffled(world: &mut World, count: usize) -> Vec<usize> {
     let mut left: Vec<usize> = (0..count).collect();
     let mut next =
         |left: &mut Vec<usize>| left.swap_remove(world.random.below(left.len() as u64) as usize);

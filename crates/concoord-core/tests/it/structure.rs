@@ -5,8 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of the core. Each one imports only from those before it.
-const LAYERS: [&str; 27] = [
+const LAYERS: [&str; 29] = [
     "limits",
+    "address",
+    "version",
     "error",
     "value",
     "call",

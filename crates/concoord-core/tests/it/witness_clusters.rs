@@ -297,7 +297,7 @@ fn witness_votes_once_two_replicas_with_the_object_vote() {
     world.start(0, vec![]);
     world.run_for(SECOND);
     let first = world.address(0);
-    world.start(1, vec![first]);
+    world.start(1, vec![first.clone()]);
     world.run_for(5 * SECOND);
     assert_eq!(world.role(0, 1), Some(Role::Learner));
     assert!(!world.has_served(1) && world.reason(1).contains("once two"), "{}", world.reason(1));

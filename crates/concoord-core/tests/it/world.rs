@@ -13,14 +13,15 @@ mod workers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::call::ConnectionId;
 use concoord_core::error::FatalError;
 use concoord_core::protocol::{Answer, PeerMessage, Purpose, Request};
 use concoord_core::replica::{Action, Event, Replica, StopReason};
+use concoord_core::version::Versions;
 use concoord_core::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
@@ -44,7 +45,7 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 enum SimEvent {
     Tick(usize, u64),
     /// The node connects to an address.
-    Dial(usize, u64, SocketAddr, Purpose),
+    Dial(usize, u64, Address, Purpose),
     Input(usize, u64, Event),
     /// A message arrives on a stream. It is dropped if that stream has ended.
     Deliver {
@@ -68,7 +69,7 @@ enum SimEvent {
 }
 
 struct Node {
-    address: SocketAddr,
+    address: Address,
     replica: Option<Replica>,
     id: ReplicaId,
     incarnation: u64,
@@ -83,6 +84,8 @@ struct Node {
     served: bool,
     /// Whether the replica is started with `--learner`.
     learner: bool,
+    /// The protocol versions of the installed release.
+    versions: Versions,
     pub(crate) stopped: Option<Result<StopReason, FatalError>>,
 }
 
@@ -95,7 +98,7 @@ pub(crate) struct World {
     count: u64,
     nodes: Vec<Node>,
     streams: BTreeMap<(usize, usize), Stream>,
-    dialling: BTreeSet<(usize, u64, SocketAddr, Purpose)>,
+    dialling: BTreeSet<(usize, u64, Address, Purpose)>,
     cut: BTreeSet<(usize, usize)>,
     /// Replicas that were told to stop.
     leaving: BTreeSet<ReplicaId>,
@@ -156,6 +159,10 @@ pub(crate) struct World {
     pub(crate) no_deaths_while_cut: bool,
     /// Whether learners in memory never die. The leader may have logged a promotion already.
     pub(crate) spares_learners: bool,
+    /// The list in `-b` of the nodes that have one of these addresses.
+    pub(crate) founders: Vec<Address>,
+    /// Whether silent durable members are removed, as with an explicit `--dead-timeout`.
+    pub(crate) removes_durable: bool,
     /// Whether replicas take a refused connection as proof of death, as `--refused-is-dead` does.
     pub(crate) refused_is_dead: bool,
     /// Whether connections across a cut link are refused, as by a firewall, rather than dropped.
@@ -217,6 +224,8 @@ impl World {
             expects_split_brain: false,
             no_deaths_while_cut: false,
             spares_learners: false,
+            founders: Vec::new(),
+            removes_durable: true,
             refused_is_dead: false,
             cut_links_refuse: false,
             answers: Vec::new(),
@@ -299,7 +308,7 @@ impl World {
             SimEvent::Dial(node, incarnation, address, purpose)
                 if self.nodes[node].incarnation == incarnation =>
             {
-                self.dialling.remove(&(node, incarnation, address, purpose));
+                self.dialling.remove(&(node, incarnation, address.clone(), purpose));
                 self.try_dial(node, address, purpose);
             }
             SimEvent::Input(node, incarnation, event)

@@ -79,7 +79,7 @@ class Replica:
         self._end()
 
     def stop(self) -> None:
-        """Make the replica leave the cluster, and wait until the process has ended."""
+        """Stop the replica, and wait for its end. It leaves the cluster, unless it is durable."""
         self._signal(signal.SIGTERM)
         self._signal(signal.SIGCONT)
         self._end()
@@ -234,7 +234,8 @@ class Cluster:
     def restart(self) -> None:
         """Kill all replicas, start them again, and wait until all of them serve.
 
-        Durable replicas have their state again. Others start without any state.
+        Durable replicas have their state again. Others form a new, empty cluster, which
+        existing proxies refuse.
         """
         for replica in self.replicas:
             if replica.alive:

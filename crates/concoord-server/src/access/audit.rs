@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use concoord_auth::Identity;
+use concoord_core::address::Address;
 use jiff::Timestamp;
 use serde_json::{Value as Json, json};
 
@@ -43,7 +44,7 @@ impl fmt::Display for Source {
 pub(crate) struct AuditLog {
     /// Without a file, the records go to the ordinary log.
     file: Option<PathBuf>,
-    replica: SocketAddr,
+    replica: Address,
     window: RefCell<Option<Window>>,
 }
 
@@ -57,7 +58,7 @@ struct Window {
 
 impl AuditLog {
     /// Fails if the file can't be written.
-    pub(crate) fn open(file: Option<PathBuf>, replica: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn open(file: Option<PathBuf>, replica: Address) -> io::Result<Self> {
         if let Some(path) = &file {
             append(path, "")?;
         }

@@ -1,6 +1,6 @@
 //! The options with which commands find a cluster and authenticate.
 
-use std::net::SocketAddr;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use concoord::{Bootstrap, Error};
@@ -58,7 +58,7 @@ pub(super) fn with_key(boot: &str, path: &Path) -> String {
 }
 
 /// Returns the bootstrap of one replica, with the options of `boot`.
-pub(super) fn with_address(boot: &str, address: SocketAddr) -> String {
+pub(super) fn with_address(boot: &str, address: &impl Display) -> String {
     match boot.split_once('?') {
         Some((_, options)) => format!("{address}?{options}"),
         None => address.to_string(),

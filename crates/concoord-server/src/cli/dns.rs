@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concoord_core::view::View;
+use concoord_core::view::{Member, View};
 use concoord_dns::{Zone, parse_domain};
 
 use super::cluster_options::ClusterOptions;
@@ -36,7 +36,11 @@ pub(super) struct ZoneOptions {
 pub(super) fn run(Command::Zone(options): &Command) -> Result<(), Failure> {
     let status = first(&options.cluster.bootstrap(), STATUS_TIMEOUT)?;
     let not_ready = || Failure::new(Exit::NotReady, reason(&status));
-    let view = status.view.as_ref().ok_or_else(not_ready)?;
+    let view = &mut status.view.clone().ok_or_else(not_ready)?;
+    for (Member { address, .. }, _) in &mut view.members {
+        let found = concoord::resolve(address, STATUS_TIMEOUT);
+        *address = found.map_err(|error| Failure::failed(format!("{address}: {error}")))?.into();
+    }
     let domain = match &options.domainname {
         Some(domain) => domain.clone(),
         None => domain_of(view)?,

@@ -40,7 +40,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         return Err(Failure::usage("-b: name only the replica that continues"));
     }
     let address = match addresses(&boot, options.timeout)?.as_slice() {
-        [address] => with_address(&boot, *address),
+        [address] => with_address(&boot, address),
         several => {
             let text = format!(
                 "-b: {boot} has several addresses, {several:?}: name only the one that continues"

@@ -1,7 +1,6 @@
 //! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
 
 use std::io::{self, IsTerminal, Read};
-use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use concoord_auth::{
     ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
     Token, TokenError, write_token,
 };
+use concoord_core::address::Address;
 use concoord_core::protocol::{KeyChange, REVOKE, Request};
 use concoord_core::view::Member;
 use jiff::Timestamp;
@@ -23,6 +23,7 @@ use super::exit::{Exit, Failure};
 use super::output::{note, say, say_result};
 use super::{admin, status};
 use crate::date::{timestamp, wall_ms};
+use crate::own_address::local_address;
 
 /// Maximum bytes of standard input. A key has less than 100.
 const INPUT_BYTES_MAX: u64 = 4 << 10;
@@ -256,7 +257,7 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
 }
 
 /// Returns the address and the bootstrap of each member. Fails unless all of them answer.
-fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failure> {
+fn members(cluster: &ClusterOptions) -> Result<Vec<(Address, String)>, Failure> {
     // Name the key file explicitly. Otherwise the client sends no token on a Unix socket, and a
     // local replica would answer even if it lacked the key.
     let boot = with_key(&cluster.bootstrap(), &cluster.credentials()?.path());
@@ -272,20 +273,20 @@ fn members(cluster: &ClusterOptions) -> Result<Vec<(SocketAddr, String)>, Failur
     };
     let mut members = Vec::new();
     for (Member { address, .. }, _) in &view.members {
-        let boot = with_address(&boot, *address);
+        let boot = with_address(&boot, address);
         if let Err(error) = status_of(&boot, TIMEOUT) {
             let text = format!("no key was changed, since all members must answer: {error}");
             return Err(Failure::new(Exit::NotReady, text));
         }
-        members.push((*address, boot));
+        members.push((address.clone(), boot));
     }
     // Replicas of this host come last: they may share the operator's file, and a repeated `remove`
     // must still find the key there. Only a local address can be bound.
-    members.sort_by_cached_key(|(address, _)| UdpSocket::bind((address.ip(), 0)).is_ok());
+    members.sort_by_cached_key(|(address, _)| local_address(address).is_some());
     Ok(members)
 }
 
-fn send_to_all(members: &[(SocketAddr, String)], change: KeyChange) -> Result<(), Failure> {
+fn send_to_all(members: &[(Address, String)], change: KeyChange) -> Result<(), Failure> {
     let request = Request::Keys(change);
     for (address, boot) in members {
         let done =

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use concoord::Bootstrap;
+use concoord_core::address::Address;
 use concoord_core::protocol::{AdminRequest, MemberSelector, Request};
 use concoord_core::view::{ReplicaId, View};
 use serde_json::json;
 
-use super::cluster_options::ClusterOptions;
+use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::Failure;
 use super::output::{note, say_result, table};
 use super::status::{
-    Answered, leader, recently_removed, role, show_cluster, title, to_json, when_and_why,
+    Answered, first, leader, recently_removed, role, show_cluster, title, to_json, when_and_why,
 };
 use super::{LOOK_UP_TIMEOUT, addresses, admin, seconds};
 
@@ -60,26 +62,42 @@ enum Action {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
+    let boot = options.cluster.bootstrap();
     let request = match &options.action {
         None | Some(Action::List) => return list(options),
         Some(Action::Add { address }) => match parse_member(address)? {
-            MemberSelector::Address(address) => AdminRequest::Add(address),
+            MemberSelector::Address(address) => AdminRequest::Add(advertised(address, &boot)),
             MemberSelector::Id(_) => {
                 let text = format!("{address} is an id: name the address of the replica to add");
                 return Err(Failure::usage(text));
             }
         },
-        Some(Action::Remove { member }) => AdminRequest::Remove(parse_member(member)?),
-        Some(Action::Promote { member }) => AdminRequest::Promote(parse_member(member)?),
+        Some(Action::Remove { member }) => AdminRequest::Remove(find_member(member, &boot)?),
+        Some(Action::Promote { member }) => AdminRequest::Promote(find_member(member, &boot)?),
     };
-    let done = admin::send(
-        &options.cluster.bootstrap(),
-        &Request::Admin(request),
-        options.timeout,
-        |text| note(format!("{text} …")),
-    )?;
+    let done = admin::send(&boot, &Request::Admin(request), options.timeout, |text| {
+        note(format!("{text} …"));
+    })?;
     say_result(options.json, &json!({ "done": done }), &done);
     Ok(())
+}
+
+/// Returns the address that the replica at `address` advertises, if it answers.
+fn advertised(address: Address, boot: &str) -> Address {
+    first(&with_address(boot, &address), ANSWER_TIMEOUT)
+        .map_or(address, |status| status.replica.address)
+}
+
+/// Parses a member. A name that no member advertises stands for its IP address.
+fn find_member(text: &str, boot: &str) -> Result<MemberSelector, Failure> {
+    let selector = parse_member(text)?;
+    if let MemberSelector::Address(name @ Address::Name(..)) = &selector
+        && first(boot, ANSWER_TIMEOUT)?.view.is_some_and(|view| !view.has_member_at(name))
+        && let Ok([address, ..]) = addresses(text, LOOK_UP_TIMEOUT).as_deref()
+    {
+        return Ok(MemberSelector::Address(Address::Ip(*address)));
+    }
+    Ok(selector)
 }
 
 /// Parses an id, which has 16 hexadecimal digits, or an address.
@@ -89,8 +107,8 @@ fn parse_member(text: &str) -> Result<MemberSelector, Failure> {
     {
         return Ok(MemberSelector::Id(ReplicaId(id)));
     }
-    match addresses(text, LOOK_UP_TIMEOUT)?.as_slice() {
-        [address, ..] if !text.contains(',') => Ok(MemberSelector::Address(*address)),
+    match text.parse::<Bootstrap>()?.entries().as_slice() {
+        [address] => Ok(MemberSelector::Address(address.clone())),
         _ => Err(Failure::usage(format!("{text:?}: name one replica only"))),
     }
 }
@@ -107,7 +125,9 @@ fn list(options: &Options) -> Result<(), Failure> {
 
 fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
     let leader = leader(view, answers);
-    let mut rows = vec![["REPLICA", "ROLE", "ID", "STORED", "ANSWERS"].map(str::to_owned).to_vec()];
+    let mut rows = vec![
+        ["REPLICA", "ROLE", "ID", "STORED", "VERSIONS", "ANSWERS"].map(str::to_owned).to_vec(),
+    ];
     for (member, rank, answer) in answers {
         let stored = if member.durable { "on disk" } else { "in memory" };
         let answers = match answer {
@@ -120,6 +140,7 @@ fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
             role(member, *rank, leader).to_owned(),
             member.id.to_string(),
             stored.to_owned(),
+            member.versions.to_string(),
             answers,
         ]);
     }
@@ -129,10 +150,11 @@ fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
             "removed".to_owned(),
             removed.id.to_string(),
             "-".to_owned(),
+            "-".to_owned(),
             when_and_why(removed),
         ]);
     }
-    format!("{}\n\n{}", title(view), table(&rows))
+    format!("{}  cluster version {}\n\n{}", title(view), view.version, table(&rows))
 }
 
 #[cfg(test)]

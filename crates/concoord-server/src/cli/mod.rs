@@ -3,6 +3,7 @@
 //! There are two programs with this command line: that of `cargo install`, and the `concoord`
 //! command of the Python package, which also passes the Python that it was installed into.
 
+mod address_options;
 mod admin;
 mod bench;
 mod call;
@@ -72,7 +73,7 @@ struct Program {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start a replica of an object
-    Replica(replica::Options),
+    Replica(Box<replica::Options>),
     /// Show the members of a cluster and their state
     Status(status::Options),
     /// List, add, remove or promote members of a cluster

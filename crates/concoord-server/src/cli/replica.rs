@@ -1,8 +1,9 @@
 //! `concoord replica`: runs a replica until it is stopped.
 
 use std::cell::Cell;
+use std::env;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net;
@@ -13,6 +14,7 @@ use clap::builder::RangedI64ValueParser;
 use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
+use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
 use concoord_core::objects;
 use concoord_core::snapshot::SnapshotMetadata;
@@ -22,6 +24,7 @@ use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::address_options::{AddressOptions, host_address};
 use super::cluster_options::{KeyOption, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say};
@@ -30,10 +33,8 @@ use super::{python, runtime, seconds};
 use crate::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
 use crate::driver::{self, RunError};
 use crate::logging;
+use crate::own_address::local_address;
 use crate::storage::stored_class;
-
-/// The ports that are tried if none is given.
-const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,18 +48,18 @@ const SIMILARITY_MIN: f64 = 0.85;
 /// Timeout for the test connection to a member, and for looking up its name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Timeout for looking up the domain of `-n`, and for connecting to each of its addresses.
+const DOMAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one.",
+    after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
+                  that are all listed in the same -b found a cluster together if there is none.",
     after_long_help = super::EXIT_CODES
 )]
 pub(super) struct Options {
-    /// Address of the replica; 0.0.0.0 listens on all addresses [default: that of this host]
-    #[arg(short, long)]
-    addr: Option<String>,
-    /// Port of the replica [default: the first free one of 14000-15000]
-    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
-    port: Option<u16>,
+    #[command(flatten)]
+    address: AddressOptions,
     /// address:port of a replica to join, or several separated by commas, or their domain name
     #[arg(short, long, value_name = "BOOTSTRAP")]
     boot: Option<String>,
@@ -75,7 +76,7 @@ pub(super) struct Options {
     /// Write all changes to the disk, so that acknowledged calls survive any crash
     #[arg(short, long)]
     writetodisk: bool,
-    /// Data folder; implies -w [default: concoord-ADDRESS-PORT in the current folder]
+    /// Data folder; implies -w [default: ~/.local/state/concoord/PORT]
     #[arg(long, value_name = "FOLDER")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -95,7 +96,7 @@ pub(super) struct Options {
     /// How long a client may be silent before its session expires [default: 10]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     session_timeout: Option<Duration>,
-    /// How long a replica may be silent before it is removed [default: 10]
+    /// How long a replica may be silent before it is removed [default: 10; never with -w]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     dead_timeout: Option<Duration>,
     /// Remain a learner, which has no vote, until `concoord members promote`
@@ -165,34 +166,33 @@ pub(super) fn run(
     backup: Option<(SnapshotMetadata, Snapshot)>,
 ) -> Result<(), Failure> {
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
-    let ip = own_address(options.addr.as_deref())?;
-    let boot = options.boot.as_deref().map(str::parse::<Bootstrap>).transpose()?;
-    let mut bootstrap = boot.as_ref().map(Bootstrap::addresses).unwrap_or_default();
+    let boot_text =
+        options.boot.clone().or_else(|| running_cluster(options).filter(|_| backup.is_none()));
+    let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
     let key_file = key_file(options, boot.as_ref())?;
-    let listener = listen(ip, options.port)?;
-    let address = reachable(listener.local_addr().map_err(Failure::failed)?);
-    // All replicas may have the same list, so ignore the own address. If the list has no other one,
-    // this is refused later.
-    if bootstrap.iter().any(|other| *other != address) {
-        bootstrap.retain(|other| *other != address);
-    }
+    let (listener, address) = options.address.listen(boot.as_ref())?;
+    let listening = listener.local_addr().map_err(Failure::failed)?;
+    let data_dir = data_folder(options, listening.port())?;
 
     let _logging = logging::start(options.debug, options.logger.as_deref(), &address.to_string())
         .map_err(Failure::usage)?;
-    let join_names = boot.filter(Bootstrap::has_names);
-    let boot = options.boot.as_ref().map(|boot| with_key(boot, &key_file));
+    let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let known_class = match (options.objectname.first(), &backup) {
         (Some(class), _) | (None, Some((SnapshotMetadata { class, .. }, _))) => Some(class.clone()),
-        (None, None) => data_folder(options, address).as_deref().and_then(stored_class),
+        (None, None) => data_dir.as_deref().and_then(stored_class),
     };
-    let class = known_class.map_or_else(|| ask_for_class(boot.as_deref()), Ok)?;
-    let mut config = configure(options, address, bootstrap, object(options, class, installed));
-    config.join_names = join_names;
+    let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
+    let mut config = configure(options, address, boot, object(options, class, installed));
+    config.data_dir = data_dir;
     config.restore = backup;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
     config.key_file = key_file;
     if let Some(domain) = options.domainname.clone().filter(|_| !options.route53) {
-        config.dns = Some(name_server(options, domain, address.ip())?);
+        let own = Some(listening)
+            .filter(|it| !it.ip().is_unspecified())
+            .or_else(|| local_address(&config.advertise));
+        config.dns =
+            Some(name_server(options, domain, own.map_or_else(host_address, |own| own.ip()))?);
     }
     // A replica with a data folder may be a member. Without -b, it remains one.
     let is_new = config
@@ -200,6 +200,8 @@ pub(super) fn run(
         .as_ref()
         .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
     let may_create = is_new && !options.learner && !options.witness;
+    // A founder logs by itself what it waits for.
+    let boot = boot_text.filter(|_| config.founders.is_empty());
     runtime()?.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
@@ -208,6 +210,16 @@ pub(super) fn run(
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+/// Returns the domain of `-n`, if a cluster with the same key answers there. Its first replica may
+/// have been restarted at a new address, and must not create a second cluster under the same name.
+fn running_cluster(options: &Options) -> Option<String> {
+    let domain = options.domainname.clone()?;
+    ReplicaConnection::open(&with_key(&domain, &options.key.credentials().path()), DOMAIN_TIMEOUT)
+        .ok()?;
+    note(format!("A cluster already runs at {domain}, so this replica does not create one."));
+    Some(domain)
 }
 
 /// Asks the cluster for the class of its default object, until a member answers.
@@ -280,7 +292,7 @@ async fn serve(
     boot: Option<String>,
     may_create: bool,
 ) -> Result<(), Failure> {
-    let address = config.advertise;
+    let address = config.advertise.clone();
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
     let mut signalled = async move || {
@@ -301,11 +313,11 @@ async fn serve(
     let is_witness = config.object.witness;
     let on_serving = || {
         is_serving.set(true);
-        report_serving(address, is_witness);
+        report_serving(&address, is_witness);
     };
     let running = driver::run(listener, config, on_serving, stop);
     // While the replica waits to join, messages name the address in `-b`, which may be wrong.
-    let joining = report_waiting(boot.as_deref(), address, may_create, &is_serving);
+    let joining = report_waiting(boot.as_deref(), &address, may_create, &is_serving);
     let ended = tokio::select! {
         ended = running => ended,
         () = joining => unreachable!("it never returns"),
@@ -320,7 +332,7 @@ async fn serve(
 }
 
 /// Reports to users, scripts and systemd that the replica is ready.
-fn report_serving(address: SocketAddr, is_witness: bool) {
+fn report_serving(address: &Address, is_witness: bool) {
     if is_witness {
         say(format!("WITNESS-{address} connected."));
         tracing::info!("{address} votes as a witness and serves no calls");
@@ -336,7 +348,7 @@ fn report_serving(address: SocketAddr, is_witness: bool) {
 /// Notifies systemd that calls are served, if it has started this process and wants to know. See
 /// sd_notify(3).
 fn notify_systemd() -> io::Result<()> {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match path.as_bytes().strip_prefix(b"@") {
         Some(name) => net::SocketAddr::from_abstract_name(name)?,
         None => net::SocketAddr::from_pathname(&path)?,
@@ -365,7 +377,7 @@ fn name_options(message: String) -> String {
 /// returns.
 async fn report_waiting(
     boot: Option<&str>,
-    address: SocketAddr,
+    address: &Address,
     may_create: bool,
     is_serving: &Cell<bool>,
 ) {
@@ -405,81 +417,26 @@ fn name_server(options: &Options, domain: String, own: IpAddr) -> Result<DnsSpec
     Ok(DnsSpec { domain, ttl: options.dns_ttl.unwrap_or(DNS_TTL), sockets })
 }
 
-/// Returns the given address, or by default that of this host.
-fn own_address(given: Option<&str>) -> Result<IpAddr, Failure> {
-    let Some(name) = given else { return Ok(host_address()) };
-    look_up(name).ok_or_else(|| {
-        let text = "write an address without a port, such as -a 127.0.0.1 -p 14000";
-        Failure::usage(format!("{name} has no address: {text}"))
-    })
-}
-
-/// Returns the address to which the name of this host resolves, or the loopback address.
-fn host_address() -> IpAddr {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let address = look_up(&name).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    if address.is_loopback() {
-        note(format!(
-            "The name of this host, {name}, does not resolve to an address that other hosts reach, \
-             so the replica uses {address}. If there are other hosts, name its address with -a."
-        ));
-    }
-    address
-}
-
-/// Replaces a wildcard address by that of this host, so that others can use it.
-fn reachable(mut listening: SocketAddr) -> SocketAddr {
-    if listening.ip().is_unspecified() {
-        listening.set_ip(host_address());
-    }
-    listening
-}
-
-/// Resolves a name to its first IPv4 address, or to its first address if there is none.
-fn look_up(name: &str) -> Option<IpAddr> {
-    let found: Vec<IpAddr> = (name, 0).to_socket_addrs().ok()?.map(|found| found.ip()).collect();
-    found.iter().find(|ip| ip.is_ipv4()).or_else(|| found.first()).copied()
-}
-
-/// Listens on the port, or on the first free one. The listener is passed on, so that no other
-/// program can take the port in between.
-fn listen(ip: IpAddr, port: Option<u16>) -> Result<TcpListener, Failure> {
-    for candidate in port.map_or(PORTS, |port| port..=port) {
-        match TcpListener::bind((ip, candidate)) {
-            Ok(listener) => {
-                listener.set_nonblocking(true).map_err(Failure::failed)?;
-                return Ok(listener);
-            }
-            Err(error) if port.is_none() && error.kind() == io::ErrorKind::AddrInUse => {}
-            Err(error) => return Err(cannot_bind(ip, candidate, &error)),
-        }
-    }
-    let message = format!("Cannot bind to any port of 14000-15000 on {ip}: name one with -p");
-    Err(Failure::new(Exit::Bind, message))
-}
-
-fn cannot_bind(ip: IpAddr, port: u16, error: &io::Error) -> Failure {
-    let advice = if error.kind() == io::ErrorKind::AddrInUse {
-        "another program uses it. Name another port with -p, or omit -p to take the first free one \
-         of 14000-15000"
-            .to_owned()
-    } else if error.kind() == io::ErrorKind::AddrNotAvailable {
-        "this is not an address of this host. Name one with -a".to_owned()
-    } else {
-        format!("{error}. Name another port with -p, or another address with -a")
-    };
-    Failure::new(Exit::Bind, format!("Cannot bind to port {port} on {ip}: {advice}"))
-}
-
 fn configure(
     options: &Options,
-    address: SocketAddr,
-    bootstrap: Vec<SocketAddr>,
+    address: Address,
+    boot: Option<Bootstrap>,
     object: ObjectSpec,
 ) -> ReplicaConfig {
     let mut config = ReplicaConfig::new(address, object);
-    config.bootstrap = bootstrap;
-    config.data_dir = data_folder(options, address);
+    if let Some(boot) = boot {
+        let mut entries = boot.entries();
+        if entries.len() == 1 || !entries.contains(&config.advertise) {
+            config.bootstrap = boot.addresses().into_iter().map(Address::Ip).collect();
+            config.join_names = boot.has_names().then_some(boot);
+        } else if options.learner || options.witness {
+            entries.retain(|other| *other != config.advertise);
+            config.bootstrap = entries;
+        } else {
+            config.founders = entries;
+        }
+    }
+    config.removes_durable = options.dead_timeout.is_some();
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
@@ -496,15 +453,19 @@ fn configure(
     config
 }
 
-fn data_folder(options: &Options, address: SocketAddr) -> Option<PathBuf> {
-    match &options.data_dir {
-        Some(folder) => Some(folder.clone()),
-        // Several replicas on one host may start in the same folder.
-        None if options.writetodisk => {
-            Some(format!("concoord-{}-{}", address.ip(), address.port()).into())
-        }
-        None => None,
+/// Returns the data folder of a durable replica. The default depends neither on the current folder
+/// nor on the IP address, which may both change. The port tells the replicas of one host apart.
+fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure> {
+    if options.data_dir.is_some() || !options.writetodisk {
+        return Ok(options.data_dir.clone());
     }
+    let candidates = [
+        env::var_os("XDG_STATE_HOME").map(PathBuf::from),
+        env::home_dir().map(|home| home.join(".local/state")),
+    ];
+    let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
+    let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
+    Ok(Some(state.join(format!("concoord/{port}"))))
 }
 
 fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
@@ -519,40 +480,6 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn two_replicas_without_a_port_get_two_ports() {
-        let ip = Ipv4Addr::LOCALHOST.into();
-        let (first, second) = (listen(ip, None).unwrap(), listen(ip, None).unwrap());
-        let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
-        assert!(PORTS.contains(&port(&first)) && PORTS.contains(&port(&second)));
-        assert_ne!(port(&first), port(&second));
-    }
-
-    #[test]
-    fn port_in_use_is_reported_with_advice() {
-        let ip = Ipv4Addr::LOCALHOST.into();
-        let taken = TcpListener::bind((ip, 0)).unwrap();
-        let port = taken.local_addr().unwrap().port();
-        let failure = listen(ip, Some(port)).unwrap_err();
-        assert_eq!(failure.exit, Exit::Bind);
-        assert!(failure.message.starts_with(&format!("Cannot bind to port {port}")));
-        assert!(failure.message.contains("-p"), "{}", failure.message);
-    }
-
-    #[test]
-    fn address_of_another_host_is_refused() {
-        // 192.0.2.0/24 is reserved for documentation, so no host has it.
-        let failure = listen([192, 0, 2, 1].into(), None).unwrap_err();
-        assert_eq!(failure.exit, Exit::Bind);
-        assert!(failure.message.contains("not an address of this host"), "{}", failure.message);
-    }
-
-    #[test]
-    fn name_without_an_address_is_refused() {
-        assert_eq!(own_address(Some("no such host")).unwrap_err().exit, Exit::Usage);
-        assert_eq!(own_address(Some("127.0.0.1")).unwrap(), Ipv4Addr::LOCALHOST);
-    }
 
     #[test]
     fn only_mistyped_built_in_classes_are_refused() {
@@ -570,16 +497,5 @@ mod tests {
         for class in objects::class_names().chain(["counters.Counter"]) {
             check_spelling(class).unwrap();
         }
-    }
-
-    #[test]
-    fn wildcard_address_is_replaced_by_that_of_the_host() {
-        for any in ["0.0.0.0:14000", "[::]:14000"] {
-            let address = reachable(any.parse().unwrap());
-            assert!(!address.ip().is_unspecified(), "{address}");
-            assert_eq!((address.ip(), address.port()), (host_address(), 14000));
-        }
-        let one = SocketAddr::from(([127, 0, 0, 1], 14000));
-        assert_eq!(reachable(one), one);
     }
 }

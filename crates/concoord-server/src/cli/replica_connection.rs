@@ -40,7 +40,7 @@ impl ReplicaConnection {
         for address in bootstrap.look_up(limit)? {
             let greeted = runtime.block_on(within(limit.min(CONNECT_TIMEOUT), async {
                 let (stream, channel) =
-                    concoord::tokio::connect(address, credentials.clone(), limit).await?;
+                    concoord::tokio::connect(address.into(), credentials.clone(), limit).await?;
                 greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {
@@ -52,7 +52,7 @@ impl ReplicaConnection {
                     exit = Exit::NotReady;
                     reason
                 }
-                Ok((.., Welcome::Peer { .. } | Welcome::Removed(_))) => {
+                Ok((.., Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Empty { .. })) => {
                     "it expects a replica, not a client".into()
                 }
                 Ok((.., Welcome::Denied(reason))) => {

@@ -242,7 +242,7 @@ fn describe(
         "recovery_epoch": view.recovery_epoch,
         "index": snapshot.index,
         "term": snapshot.term,
-        "members": view.voters().map(|member| member.address).collect::<Vec<_>>(),
+        "members": view.voters().map(|member| member.address.clone()).collect::<Vec<_>>(),
         "sessions": sessions,
         "calls": calls,
         "state_bytes": snapshot.state.len(),

@@ -1,10 +1,10 @@
 //! `concoord status`: shows the status of each member of a cluster.
 
-use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
 use concoord::{Attempts, Error, Status, status_of};
+use concoord_core::address::Address;
 use concoord_core::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use serde_json::{Value as Json, json};
 
@@ -41,7 +41,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 /// A diverged replica, and how it differs.
-type Divergence = (SocketAddr, String);
+type Divergence = (Address, String);
 
 /// Finds diverged replicas. It uses what the replicas found themselves ([`Status::divergence`]),
 /// and compares the digests of members that have applied the same entry as the leader. A digest
@@ -55,10 +55,10 @@ fn find_divergences(view: &View, answers: &[Answered<'_>]) -> Vec<Divergence> {
         .filter(|status| !status.replica.witness)
         .collect();
     let leader_address = leader(view, answers);
-    let leader = statuses.iter().find(|status| Some(status.replica.address) == leader_address);
+    let leader = statuses.iter().find(|status| Some(&status.replica.address) == leader_address);
     let mut divergences = Vec::new();
     for status in &statuses {
-        let address = status.replica.address;
+        let address = status.replica.address.clone();
         if !status.divergence.is_empty() {
             divergences.push((address, harmless(&status.divergence)));
         } else if let Some(leader) = leader
@@ -70,7 +70,8 @@ fn find_divergences(view: &View, answers: &[Answered<'_>]) -> Vec<Divergence> {
     }
     for removed in recently_removed(view) {
         if removed.reason == RemovalReason::Diverged {
-            divergences.push((removed.address, format!("removed {}", when_and_why(removed))));
+            divergences
+                .push((removed.address.clone(), format!("removed {}", when_and_why(removed))));
         }
     }
     divergences
@@ -140,7 +141,7 @@ pub(super) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
     let mut failures = Vec::new();
     let mut denial = None;
     for address in addresses(boot, timeout)? {
-        match status_of(&with_address(boot, address), timeout) {
+        match status_of(&with_address(boot, &address), timeout) {
             Ok(status) => return Ok(status),
             Err(error @ Error::Denied(_)) => denial = Some(error),
             Err(error) => failures.push(format!("{address}: {}", why(&error))),
@@ -169,7 +170,7 @@ fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a
         let mut requests = Vec::new();
         for (member, role) in &view.members {
             let request =
-                scope.spawn(move || status_of(&with_address(boot, member.address), timeout));
+                scope.spawn(move || status_of(&with_address(boot, &member.address), timeout));
             requests.push((member, *role, request));
         }
         let mut answers = Vec::new();
@@ -181,10 +182,10 @@ fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a
     })
 }
 
-pub(super) fn role(member: &Member, role: Role, leader: Option<SocketAddr>) -> &'static str {
+pub(super) fn role(member: &Member, role: Role, leader: Option<&Address>) -> &'static str {
     match role {
         Role::Voter if member.witness => "witness",
-        Role::Voter if leader == Some(member.address) => "leader",
+        Role::Voter if leader == Some(&member.address) => "leader",
         Role::Voter => "follower",
         Role::Learner => "learner",
     }
@@ -197,13 +198,13 @@ fn digest_of(status: &Status) -> Option<String> {
 }
 
 /// Returns the leader, according to the answer with the latest term.
-pub(super) fn leader(view: &View, answers: &[Answered<'_>]) -> Option<SocketAddr> {
+pub(super) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a Address> {
     let latest = answers
         .iter()
         .filter_map(|(_, _, answer)| answer.as_ref().ok())
         .filter(|status| status.leader.is_some())
         .max_by_key(|status| status.term)?;
-    view.member(latest.leader?).map(|member| member.address)
+    view.member(latest.leader?).map(|member| &member.address)
 }
 
 fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
@@ -290,6 +291,7 @@ pub(super) fn to_json(view: &View, answers: &[Answered<'_>]) -> Json {
         "object": answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &s.class)),
         "cluster": view.cluster.to_string(),
         "view": view.number,
+        "version": view.version,
         "recovery_epoch": view.recovery_epoch,
         "since": utc(view.fork.since_ms),
         "cause": view.fork.cause.to_string(),
@@ -302,7 +304,7 @@ pub(super) fn to_json(view: &View, answers: &[Answered<'_>]) -> Json {
     })
 }
 
-fn member_to_json(answered: &Answered<'_>, leader: Option<SocketAddr>) -> Json {
+fn member_to_json(answered: &Answered<'_>, leader: Option<&Address>) -> Json {
     let (member, rank, answer) = answered;
     let role = role(member, *rank, leader);
     match answer {
@@ -312,6 +314,7 @@ fn member_to_json(answered: &Answered<'_>, leader: Option<SocketAddr>) -> Json {
             "role": role,
             "witness": member.witness,
             "durable": member.durable,
+            "versions": status.replica.versions,
             "ready": status.ready,
             "reason": status.reason,
             "view": status.view.as_ref().map(|view| view.number),
@@ -354,7 +357,7 @@ mod tests {
     use super::*;
 
     fn member(number: u16) -> Member {
-        let address = SocketAddr::from(([127, 0, 0, 1], 14000 + number));
+        let address = Address::from(([127, 0, 0, 1], 14000 + number));
         let id = ReplicaId(number.into());
         Member::new(id, address)
     }
@@ -394,7 +397,7 @@ mod tests {
                 (member(2), Role::Learner),
             ],
             removed: vec![],
-            dismissed: vec![],
+            ..View::default()
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use concoord_core::address::Address;
 use concoord_core::view::ReplicaId;
 use concoord_core::wal;
 
@@ -73,7 +73,7 @@ pub(super) struct Identity {
     /// to an earlier replica and are ignored.
     pub(super) used: bool,
     /// Members of the cluster that the replica must join before it has state of its own.
-    pub(super) rejoin: Vec<SocketAddr>,
+    pub(super) rejoin: Vec<Address>,
 }
 
 impl DataFolder {
@@ -181,20 +181,12 @@ impl DataFolder {
 
     /// Checks that the replica may continue with the files of that identity.
     fn check_owner(&self, identity: &Identity, owner: &FolderOwner) -> Result<(), StorageError> {
-        let FolderOwner { class, address, witness } = &identity.owner;
+        let FolderOwner { class, witness } = &identity.owner;
         let text = if *class != owner.class {
             format!(
                 " contains a {class}, not a {}: start the replica with -o {class}, or name another \
                  folder with --data-dir",
                 owner.class
-            )
-        } else if *address != owner.address {
-            format!(
-                " belongs to the replica at {address}, not {}: start it with -a {} -p {}, or name \
-                 another folder with --data-dir",
-                owner.address,
-                address.ip(),
-                address.port()
             )
         } else if !identity.used {
             // There is no state yet that depends on the role.
@@ -216,7 +208,7 @@ impl DataFolder {
     pub(super) fn create_identity(
         &self,
         owner: &FolderOwner,
-        rejoin: &[SocketAddr],
+        rejoin: &[Address],
     ) -> Result<Identity, StorageError> {
         let identity = Identity {
             wal: wal::Folder { replica: ReplicaId(self.random()?), data: self.random()? },
@@ -353,12 +345,12 @@ fn number(name: &str, prefix: &str) -> Option<u64> {
 impl Identity {
     pub(super) fn text(&self) -> String {
         let Self { wal, owner, created, used, rejoin } = self;
-        let FolderOwner { class, address, witness } = owner;
+        let FolderOwner { class, witness } = owner;
         let witness = if *witness { "witness true\n" } else { "" };
-        let rejoin = rejoin.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+        let rejoin = rejoin.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
         let text = format!(
             "ConCoord data folder, format {FORMAT}\n\
-             replica {}\ndata {:016x}\nclass {class}\naddress {address}\ncreated {created}\n\
+             replica {}\ndata {:016x}\nclass {class}\ncreated {created}\n\
              used {used}\n{witness}rejoin {rejoin}\n",
             wal.replica, wal.data
         );
@@ -383,7 +375,7 @@ impl Identity {
             wal: wal::Folder { replica: ReplicaId(replica), data },
             owner: FolderOwner {
                 class: field("class")?.into(),
-                address: field("address")?.parse().ok()?,
+
                 witness: field("witness").is_some(),
             },
             created: field("created")?.parse().ok()?,
@@ -406,11 +398,7 @@ mod tests {
     fn identity() -> Identity {
         Identity {
             wal: wal::Folder { replica: ReplicaId(0xabc), data: 0x123 },
-            owner: FolderOwner {
-                class: "bank.Account".into(),
-                address: ([127, 0, 0, 1], 14000).into(),
-                witness: false,
-            },
+            owner: FolderOwner { class: "bank.Account".into(), witness: false },
             created: 1_795_000_000,
             used: true,
             rejoin: vec![([127, 0, 0, 1], 14001).into(), ([127, 0, 0, 1], 14002).into()],
@@ -432,11 +420,10 @@ mod tests {
                     replica 0000000000000abc\n\
                     data 0000000000000123\n\
                     class bank.Account\n\
-                    address 127.0.0.1:14000\n\
                     created 1795000000\n\
                     used true\n\
                     rejoin 127.0.0.1:14001,127.0.0.1:14002\n\
-                    checksum 74a7cf6a\n";
+                    checksum 6b030d51\n";
         assert_eq!(identity().text(), text);
         assert_eq!(Identity::parse(text), Some(identity()));
         let mut witness = identity();

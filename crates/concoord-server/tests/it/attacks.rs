@@ -168,7 +168,7 @@ fn client_can_not_make_the_requests_of_an_operator() {
         Request::Backup,
         Request::Admin(AdminRequest::ForceSolo),
         Request::Admin(AdminRequest::Add(([127, 0, 0, 66], 22).into())),
-        Request::Admin(AdminRequest::Remove(MemberSelector::Address(replica.address))),
+        Request::Admin(AdminRequest::Remove(MemberSelector::Address(replica.address.into()))),
         Request::Keys(KeyChange::Remove("00000000".into())),
     ] {
         client.send(&request);

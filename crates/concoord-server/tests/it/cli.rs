@@ -101,7 +101,7 @@ fn replica_on_all_addresses_advertises_an_address_of_the_host() {
     drop(listener);
     let any = Host::at(SocketAddr::from(([0, 0, 0, 0], port.parse().unwrap())), &[]);
     until("it serves", || any.status().is_ok_and(|status| status.ready));
-    let known = any.status().unwrap().replica.address;
+    let known = any.status().unwrap().replica.address.as_ip().unwrap();
     assert!(!known.ip().is_unspecified() && known.port() == any.address.port(), "{known}");
     let log = any.log();
     assert_eq!(log.contains("other hosts reach"), known.ip().is_loopback(), "{log}");

@@ -141,7 +141,7 @@ fn data_folder_of_another_replica_is_refused() {
     };
     refused(&host, "14900", &counter, &["in use by another process", "--data-dir"]);
     serving.kill();
-    refused(&host, "14900", &counter, &["belongs to the replica at", "-p 14000"]);
+    refused(&host, "14900", &["-o", "concoord.object.map.Map"], &["not a concoord.object.map.Map"]);
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn replica_process() {
         bootstrap: bootstrap.map(|address| address.parse().unwrap()).collect(),
         data_dir: (!folder.is_empty()).then(|| folder.into()),
         snapshot_bytes: 1 << 20,
-        ..ReplicaConfig::new(address, ObjectSpec::of(&worker.classes.clone(), |_| worker))
+        ..ReplicaConfig::new(address.into(), ObjectSpec::of(&worker.classes.clone(), |_| worker))
     };
     let ended = runtime().unwrap().block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();

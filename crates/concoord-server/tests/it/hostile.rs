@@ -5,7 +5,8 @@ use std::net::TcpStream;
 
 use bytes::BytesMut;
 use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, HELLO_BYTES_MAX};
-use concoord_core::protocol::{PREAMBLE, Request, Welcome, write_frame};
+use concoord_core::protocol::{ClientHello, Hello, PREAMBLE, Request, Welcome, write_frame};
+use concoord_core::version::{Version, Versions};
 use concoord_test::until;
 
 use crate::client::Client;
@@ -51,7 +52,7 @@ fn invalid_message_closes_the_connection() {
 }
 
 #[test]
-fn client_with_another_protocol_version_is_refused_with_a_reason() {
+fn client_with_another_handshake_is_refused_with_a_reason() {
     let replica = Running::start(&[]).wait_until_serving();
     let mut client = Client::dial(replica.address, &token("operator test"));
     let mut preamble = PREAMBLE;
@@ -96,4 +97,20 @@ fn client_that_never_reads_is_disconnected() {
     until("it is disconnected", || client.status().connections == 1);
     client.increment();
     assert_eq!(client.value(), 1);
+}
+
+#[test]
+fn client_is_accepted_only_with_a_common_protocol_version() {
+    let replica = Running::start(&[]).wait_until_serving();
+    let welcome = |min| {
+        let mut client = Client::dial(replica.address, &token("operator test"));
+        client.stream.write_all(&PREAMBLE).unwrap();
+        let versions = Versions { min: Version(min), max: Version(9) };
+        client.send(&Hello::Client(ClientHello { versions, ..ClientHello::default() }));
+        client.receive().unwrap()
+    };
+    assert!(
+        matches!(welcome(1), Welcome::Client { version, .. } if version == Versions::SUPPORTED.max)
+    );
+    assert!(matches!(welcome(8), Welcome::Refused(reason) if reason.contains("the client 8-9")));
 }

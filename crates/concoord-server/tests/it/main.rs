@@ -35,6 +35,7 @@ mod partition;
 mod processes;
 mod queue_timeouts;
 mod rebuild_command;
+mod released_files;
 mod route53;
 mod shutdown;
 mod snapshot_transfers;

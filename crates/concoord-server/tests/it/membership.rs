@@ -94,7 +94,7 @@ fn restarted_first_replica_rejoins_the_others() {
 
 /// Answers each replica that connects as this member.
 fn answer_as(member: Member) {
-    let listener = TcpListener::bind(member.address).unwrap();
+    let listener = TcpListener::bind(member.address.to_string()).unwrap();
     thread::spawn(move || {
         let mut streams = Vec::new();
         for stream in listener.incoming() {

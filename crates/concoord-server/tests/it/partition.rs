@@ -97,12 +97,12 @@ fn replica_continues_alone_if_refused_connections_prove_death() {
             let configure = move || ReplicaConfig {
                 bootstrap,
                 refused_is_dead: opts_in,
-                ..ReplicaConfig::new(address, counter())
+                ..ReplicaConfig::new(address.into(), counter())
             };
             Running::with(listener, configure).wait_until_serving()
         };
         let first = start(vec![]);
-        let second = start(vec![first.address]);
+        let second = start(vec![first.address.into()]);
         let mut client = Client::open(second.address);
         client.increment();
         first.kill();

@@ -8,11 +8,7 @@ use concoord_server::storage::{FolderOwner, Storage};
 use crate::processes::concoord;
 
 fn who() -> FolderOwner {
-    FolderOwner {
-        class: "bank.Account".into(),
-        address: ([127, 0, 0, 1], 14000).into(),
-        witness: false,
-    }
+    FolderOwner { class: "bank.Account".into(), witness: false }
 }
 
 fn rebuild(folder: &Path) -> (Option<i32>, String) {

@@ -50,8 +50,8 @@ impl Running {
     ) -> Self {
         let bootstrap = bootstrap.to_vec();
         Self::with(listener, move || ReplicaConfig {
-            bootstrap,
-            ..ReplicaConfig::new(address, object())
+            bootstrap: bootstrap.into_iter().map(Into::into).collect(),
+            ..ReplicaConfig::new(address.into(), object())
         })
     }
 

@@ -54,7 +54,7 @@ pub(crate) fn hosting() -> Hosting {
 
 pub(crate) fn member(id: u64, durable: bool) -> Member {
     let address = SocketAddr::from(([127, 0, 0, 1], 14000 + u16::try_from(id).unwrap_or(0)));
-    Member { durable, ..Member::new(ReplicaId(id), address) }
+    Member { durable, ..Member::new(ReplicaId(id), address.into()) }
 }
 
 pub(crate) fn config(id: u64, durable: bool) -> Config {
@@ -73,6 +73,8 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         restore: None,
         refused_is_dead: false,
         session_secret: [1; 32],
+        founders: Vec::new(),
+        removes_durable: false,
         greeting: Duration::from_millis(300),
     }
 }
@@ -126,7 +128,7 @@ fn life() -> Recovered {
         replica.step(Event::PeerReached(newcomer.id));
         replica.step(Event::Message(newcomer.id, PeerMessage::Join(newcomer.clone())));
         // The leader adds it once it has answered at its address.
-        let address = newcomer.address;
+        let address = newcomer.address.clone();
         replica.step(Event::Welcomed(
             address,
             Welcome::Peer { member: newcomer, view: None, code: None },

@@ -29,7 +29,13 @@ fn call(arguments: &Arguments) {
         let mut object = objects::built_in(class).expect("it is one of ours");
         for (number, method) in (1..).zip(&object.interface().methods) {
             let id = CallId { session: SessionId(1), sequence: number };
-            let step = Step { index: number, number, time_ms: number, clock_ms: number };
+            let step = Step {
+                index: number,
+                number,
+                time_ms: number,
+                clock_ms: number,
+                ..Step::default()
+            };
             let mut effects = Vec::new();
             let mut context = Context::new(step, id, 0, &mut effects);
             let before = object.snapshot();

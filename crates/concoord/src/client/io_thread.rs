@@ -45,7 +45,11 @@ pub(super) fn run(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
             }
             Dial::Connect { address, within } => {
                 drop(state);
-                let connected = connect(address, bootstrap.credentials(), within.min(loss_due));
+                let within = within.min(loss_due);
+                let connected = names::resolve(&address, within).and_then(|address| {
+                    let left = (now + within).saturating_sub(shared.now()).max(WAIT_MIN);
+                    connect(address, bootstrap.credentials(), left)
+                });
                 let mut state = shared.lock();
                 shared.connected(&mut state, connected);
                 state

@@ -1,10 +1,11 @@
 //! Processes the answers of replicas.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::call::{Outcome, Refusal};
 use concoord_core::protocol::{Answer, Welcome};
+use concoord_core::version::Versions;
 
 use super::link::{Connection, Link};
 use super::{Query, Reply, Session};
@@ -12,12 +13,28 @@ use crate::Error;
 
 impl Session {
     pub(super) fn welcome(&mut self, now: Duration, welcome: Welcome) {
-        let Link::Handshake { address, .. } = self.link else { return };
+        let Link::Handshake { address, .. } = &self.link else { return };
+        let address = address.clone();
         match welcome {
-            Welcome::Client { cluster, replica, leader, members, class, session_timeout_ms } => {
-                if self.id.is_some() && self.cluster != Some(cluster) {
-                    // The session's own cluster still exists, at another address.
-                    return self.rejected(now, address, "it belongs to another cluster".into());
+            Welcome::Client {
+                cluster,
+                replica,
+                leader,
+                members,
+                class,
+                session_timeout_ms,
+                version,
+            } => {
+                if let Err(error) = Versions::SUPPORTED.check(version) {
+                    return self.rejected(now, &address, error.to_string());
+                }
+                // Another cluster has other locks and counters, so a client never switches to it.
+                if let Some(own) = self.cluster.filter(|own| *own != cluster) {
+                    let why = format!(
+                        "it belongs to another cluster, {cluster}, and this client to {own}; if \
+                         the cluster was replaced, create a new client or restart the program"
+                    );
+                    return self.rejected(now, &address, why);
                 }
                 self.cluster = Some(cluster);
                 self.calls.connected_to(cluster);
@@ -25,22 +42,22 @@ impl Session {
                 self.timeout = Duration::from_millis(session_timeout_ms.max(1));
                 let leader = leader.filter(|leader| *leader != replica);
                 // Followers forward calls, but the leader answers them faster.
-                if self.route.welcomed(address, leader, members) {
+                if self.route.welcomed(&address, leader.as_ref(), members) {
                     self.disconnect(now);
                 } else {
                     self.resume(now, address, replica, leader);
                 }
             }
-            Welcome::Peer { .. } | Welcome::Removed(_) => {
+            Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Empty { .. } => {
                 self.connection_lost(now, "it answered as if to a replica".into());
             }
             Welcome::NotYet(why) => {
-                self.route.not_ready(address, why);
+                self.route.not_ready(&address, why);
                 self.disconnect(now);
                 self.check_round();
             }
             Welcome::Denied(why) => self.denied(now, why),
-            Welcome::Refused(why) => self.rejected(now, address, why),
+            Welcome::Refused(why) => self.rejected(now, &address, why),
         }
     }
 
@@ -48,11 +65,11 @@ impl Session {
     fn resume(
         &mut self,
         now: Duration,
-        address: SocketAddr,
-        replica: SocketAddr,
-        leader: Option<SocketAddr>,
+        address: Address,
+        replica: Address,
+        leader: Option<Address>,
     ) {
-        self.saw_other_cluster = false;
+        self.other_cluster = None;
         self.link = Link::Up(Connection::new(now, address, replica, leader));
         self.answer_queries(Query::Ready, &Ok(Reply::Ready));
         for (_, query) in self.queries.clone() {
@@ -116,7 +133,7 @@ impl Session {
             Answer::Leader(leader) => {
                 connection.leader = None;
                 if leader != connection.replica
-                    && self.route.leader_changed(leader, connection.address)
+                    && self.route.leader_changed(&leader, &connection.address)
                 {
                     self.disconnect(now);
                 }
@@ -161,25 +178,26 @@ impl Session {
         }
     }
 
-    /// The replica refuses this client. If there is a session, its cluster may still be found at
+    /// The replica refuses this client. If the client knows its cluster, it may still find it at
     /// another address.
-    fn rejected(&mut self, now: Duration, address: SocketAddr, why: String) {
-        if self.id.is_some() {
-            self.saw_other_cluster = true;
+    fn rejected(&mut self, now: Duration, address: &Address, why: String) {
+        let error = Error::Refused(format!("the replica at {address} refuses: {why}"));
+        if self.cluster.is_some() {
+            self.other_cluster = Some(error);
             return self.connection_lost(now, why);
         }
-        self.fail_queued_and_queries(&Error::Refused(format!(
-            "the replica at {address} refuses: {why}"
-        )));
+        self.fail_queued_and_queries(&error);
         self.disconnect(now);
     }
 
     /// If only replicas of other clusters have answered in a whole round, the cluster of the
     /// session no longer exists.
     pub(super) fn check_round(&mut self) {
-        if self.saw_other_cluster && self.route.is_round_over() {
-            self.saw_other_cluster = false;
+        if self.route.is_round_over()
+            && let Some(error) = self.other_cluster.take()
+        {
             self.end_session();
+            self.fail_queued_and_queries(&error);
         }
     }
 
@@ -187,7 +205,7 @@ impl Session {
     fn session_expired(&mut self, now: Duration) {
         self.end_session();
         if let Link::Up(connection) = &self.link {
-            self.route.reconnect(connection.address);
+            self.route.reconnect(&connection.address);
             self.disconnect(now);
         }
     }

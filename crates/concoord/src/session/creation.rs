@@ -2,9 +2,9 @@
 //!
 //! # The problem
 //!
-//! A cluster that keeps its state in memory loses its objects when all replicas restart. The next
-//! call of a missing object creates it with default arguments: a semaphore of three permits would
-//! come back with one.
+//! A cluster that keeps its state in memory loses its objects when all replicas restart. A pickled
+//! or forked proxy may then connect to the new cluster. Its call of a missing object would create
+//! it with default arguments: a semaphore of three permits would come back with one.
 //!
 //! # The steps
 //!

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use concoord_auth::Channel;
+use concoord_core::address::Address;
 use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
 use concoord_core::protocol::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
 };
+use concoord_core::version::Versions;
 
 use super::{Query, Session};
 use crate::Error;
@@ -57,11 +59,11 @@ pub(super) enum Link {
     #[default]
     Down,
     Connecting {
-        address: SocketAddr,
+        address: Address,
         within: Duration,
     },
     Handshake {
-        address: SocketAddr,
+        address: Address,
         deadline: Duration,
     },
     Up(Connection),
@@ -71,11 +73,11 @@ pub(super) enum Link {
 #[derive(Debug)]
 pub(super) struct Connection {
     /// The address that the client connected to.
-    pub(super) address: SocketAddr,
+    pub(super) address: Address,
     /// The address under which the other replicas know this one.
-    pub(super) replica: SocketAddr,
+    pub(super) replica: Address,
     /// The leader that the replica reported, if that is another replica.
-    pub(super) leader: Option<SocketAddr>,
+    pub(super) leader: Option<Address>,
     /// When the replica accepted the client.
     connected_at: Duration,
     /// When `Open` was sent, if it has no answer yet.
@@ -101,9 +103,9 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) const fn new(
         now: Duration,
-        address: SocketAddr,
-        replica: SocketAddr,
-        leader: Option<SocketAddr>,
+        address: Address,
+        replica: Address,
+        leader: Option<Address>,
     ) -> Self {
         Self {
             address,
@@ -170,7 +172,7 @@ impl Connection {
 
     /// When to try the leader again that did not answer.
     fn return_at(&self) -> Option<Duration> {
-        self.leader.map(|_| self.connected_at + RETURN_DELAY)
+        self.leader.clone().map(|_| self.connected_at + RETURN_DELAY)
     }
 }
 
@@ -185,8 +187,8 @@ impl Session {
             return Dial::Idle;
         }
         let dial = self.route.next(now);
-        if let Dial::Connect { address, within } = dial {
-            self.link = Link::Connecting { address, within };
+        if let Dial::Connect { address, within } = &dial {
+            self.link = Link::Connecting { address: address.clone(), within: *within };
         }
         dial
     }
@@ -206,8 +208,8 @@ impl Session {
 
     /// The driver has connected to the address from [`Session::dial`].
     pub(crate) fn connected(&mut self, now: Duration) {
-        let Link::Connecting { address, within } = self.link else { return };
-        self.link = Link::Handshake { address, deadline: now + within };
+        let Link::Connecting { address, within } = &self.link else { return };
+        self.link = Link::Handshake { address: address.clone(), deadline: now + *within };
         self.output.clear();
         self.output.extend_from_slice(&PREAMBLE);
         let hello = ClientHello {
@@ -215,6 +217,7 @@ impl Session {
             session: self.cluster.zip(self.id),
             password: self.password,
             origin: origin::here(),
+            versions: Versions::SUPPORTED,
         };
         write_frame(&Hello::Client(hello), &mut self.output);
     }
@@ -225,7 +228,7 @@ impl Session {
     /// [`REFUSED`]: its address is probably wrong. Any other client continues, since its cluster
     /// may be restarting.
     pub(crate) fn connect_failed(&mut self, now: Duration, error: &io::Error) {
-        let Link::Connecting { address, .. } = self.link else { return };
+        let Link::Connecting { address, .. } = &self.link else { return };
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return self.channel_failed(now, error);
         }
@@ -250,7 +253,8 @@ impl Session {
 
     /// The replica does not accept the client's key or token.
     pub(super) fn denied(&mut self, now: Duration, why: String) {
-        let (Link::Connecting { address, .. } | Link::Handshake { address, .. }) = self.link else {
+        let (Link::Connecting { address, .. } | Link::Handshake { address, .. }) = &self.link
+        else {
             return self.connection_lost(now, why);
         };
         let error = Error::Denied(format!("no access to the replica at {address}: {why}"));
@@ -268,7 +272,7 @@ impl Session {
 
     /// The connection could not be made, or broke.
     pub(crate) fn connection_lost(&mut self, now: Duration, why: String) {
-        match self.link {
+        match &self.link {
             // After `close`, the driver still writes the output. Without a connection it can't.
             Link::Down => return self.output.clear(),
             Link::Connecting { address, .. } | Link::Handshake { address, .. } => {
@@ -466,7 +470,7 @@ impl Session {
 
     /// The replica has failed to answer.
     fn leave_replica(&mut self, now: Duration, why: String) {
-        let Link::Up(Connection { address, replica, .. }) = self.link else { return };
+        let Link::Up(Connection { address, replica, .. }) = &self.link else { return };
         self.failed_replicas = self.failed_replicas.saturating_add(1);
         self.route.stopped_answering(address, replica, why);
         self.disconnect(now);
@@ -476,7 +480,7 @@ impl Session {
     fn return_to_leader(&mut self, now: Duration) {
         let Link::Up(connection) = &mut self.link else { return };
         if let Some(leader) = connection.leader.take()
-            && self.route.return_to(leader, connection.address)
+            && self.route.return_to(&leader, &connection.address)
         {
             self.disconnect(now);
         }

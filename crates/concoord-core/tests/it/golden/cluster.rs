@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
 use concoord_core::protocol::{PeerMessage, Purpose};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
@@ -75,7 +75,7 @@ pub(super) enum Step {
     Input(Box<Event>),
     /// A message arrives from that node, on the stream with that number.
     Deliver(usize, u64, Box<PeerMessage>),
-    Dial(SocketAddr, Purpose),
+    Dial(Address, Purpose),
     Synced,
     Work,
 }
@@ -116,7 +116,7 @@ pub(super) struct Cluster {
     pub(super) streams: BTreeMap<(usize, usize), u64>,
     pub(super) stream_count: u64,
     pub(super) cut: BTreeSet<(usize, usize)>,
-    pub(super) dialling: BTreeSet<(usize, u64, SocketAddr, Purpose)>,
+    pub(super) dialling: BTreeSet<(usize, u64, Address, Purpose)>,
     pub(super) users: Users,
     pub(super) last_backup: Option<Snapshot>,
     /// Whether messages of the divergence check are printed.
@@ -186,7 +186,7 @@ impl Cluster {
         self.start_process(at, bootstrap);
     }
 
-    pub(super) fn start_process(&mut self, at: usize, bootstrap: Vec<SocketAddr>) {
+    pub(super) fn start_process(&mut self, at: usize, bootstrap: Vec<Address>) {
         let (address, options) = (self.address(at), self.options);
         let restore = self.last_backup.clone().filter(|_| options.restore && bootstrap.is_empty());
         let node = self.node(at);
@@ -228,6 +228,8 @@ impl Cluster {
             worker_timeout: Duration::from_secs(5),
             refused_is_dead: false,
             session_secret: [1; 32],
+            founders: Vec::new(),
+            removes_durable: false,
             greeting: Duration::from_millis(300),
         };
         node.replica = Some(match recovered {
@@ -278,8 +280,8 @@ impl Cluster {
     }
 
     #[expect(clippy::unused_self, reason = "the address of a node belongs to the cluster")]
-    pub(super) fn address(&self, node: usize) -> SocketAddr {
-        SocketAddr::from(([10, 0, 0, u8::try_from(node).unwrap()], 14_000))
+    pub(super) fn address(&self, node: usize) -> Address {
+        Address::from(([10, 0, 0, u8::try_from(node).unwrap()], 14_000))
     }
 
     pub(super) fn schedule(&mut self, node: usize, step: Step) {

@@ -57,7 +57,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
             let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
             format!("ActiveSessions {}", sessions.join(", "))
         }
-        PeerMessage::Admin(request) => format!("Admin [{}]", describe_request(*request)),
+        PeerMessage::Admin(request) => format!("Admin [{}]", describe_request(request.clone())),
         PeerMessage::AdminRefused(_, reason) => format!("AdminRefused: {reason}"),
         PeerMessage::Prepared(_, Ok(())) => "Prepared".into(),
         PeerMessage::Prepared(_, Err(reason)) => format!("Prepared, failed: {reason}"),

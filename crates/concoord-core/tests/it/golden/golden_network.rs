@@ -1,9 +1,9 @@
 //! Streams between replicas. They deliver messages in order; a partition loses them.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use concoord_core::address::Address;
 use concoord_core::call::ConnectionId;
 use concoord_core::protocol::{PeerMessage, Purpose, Welcome};
 use concoord_core::replica::Event;
@@ -90,21 +90,22 @@ impl Cluster {
         let contacts = replica.contacts().into_iter();
         let contacts: BTreeSet<_> = contacts.map(|it| (it.address, it.purpose)).collect();
         for (address, purpose) in contacts {
-            if self.dialling.insert((from, process, address, purpose)) {
+            if self.dialling.insert((from, process, address.clone(), purpose)) {
                 self.schedule_in(delay, from, Step::Dial(address, purpose));
             }
         }
     }
 
-    pub(super) fn connect(&mut self, from: usize, address: SocketAddr, purpose: Purpose) {
+    pub(super) fn connect(&mut self, from: usize, address: Address, purpose: Purpose) {
         let node = self.node(from);
         let (process, id) = (node.processes, node.id);
         let Some(replica) = node.replica.as_ref() else { return };
         let hello = replica.hello(purpose);
         let contacts = replica.contacts();
-        self.dialling.remove(&(from, process, address, purpose));
-        let is_wanted =
-            contacts.iter().any(|contact| (contact.address, contact.purpose) == (address, purpose));
+        self.dialling.remove(&(from, process, address.clone(), purpose));
+        let is_wanted = contacts.iter().any(|contact| {
+            (contact.address.clone(), contact.purpose) == (address.clone(), purpose)
+        });
         let Some(to) = (1..10).find(|to| self.address(*to) == address) else { return };
         let is_connected = purpose == Purpose::Stream && self.streams.contains_key(&(from, to));
         if !is_wanted || is_connected {

@@ -147,7 +147,7 @@ impl Cluster {
 
     pub(super) fn admin(&mut self, at: usize, request: AdminRequest) {
         let connection = self.new_connection(at);
-        self.print(format_args!("operator -> {at} {}", describe_request(request)));
+        self.print(format_args!("operator -> {at} {}", describe_request(request.clone())));
         self.step(at, Event::Request(connection, Request::Admin(request)));
     }
 

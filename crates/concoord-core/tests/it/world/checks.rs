@@ -1,6 +1,6 @@
 //! Invariants that are checked after every step, and counts of what happened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_core::call::Outcome;
 use concoord_core::protocol::Answer;
@@ -19,6 +19,7 @@ pub(crate) type Counts = BTreeMap<&'static str, u64>;
 #[derive(Default)]
 pub(super) struct Checks {
     counts: Counts,
+    established: BTreeSet<ClusterId>,
     leaders: BTreeMap<(ClusterId, u64), ReplicaId>,
     last_leader: Option<ReplicaId>,
     digests: BTreeMap<(ClusterId, u64), (u64, usize)>,
@@ -52,6 +53,11 @@ impl World {
         &self.checks.counts
     }
 
+    /// How many clusters were ever established.
+    pub(crate) fn clusters(&self) -> usize {
+        self.checks.established.len()
+    }
+
     /// Checks and counts an action that a replica requests.
     pub(super) fn check_action(&mut self, node: usize, action: &Action) {
         match action {
@@ -59,6 +65,9 @@ impl World {
                 self.check_persisted(node);
             }
             Action::Answer(_, Answer::Expired(_)) => self.record("session expired"),
+            Action::Restart(_, text) if text.starts_with("another") => {
+                self.record("provisional cluster abandoned");
+            }
             Action::Restart(..) => self.record("rejoined with a new id"),
             Action::Stop(Ok(_)) => self.record("left"),
             Action::Note(_, text) if text.contains("continues alone") => {
@@ -80,7 +89,18 @@ impl World {
                 _ if text.contains("in time") => "upgrade timed out",
                 _ => "upgrade aborted for another reason",
             }),
-            Action::View(view) => self.count_view_changes(node, view),
+            Action::Note(_, text) if text.contains(" moved to ") => self.record("moved"),
+            Action::Note(_, text) if text.starts_with("raised") => self.record("version raised"),
+            Action::Stop(Err(error)) if error.to_string().contains("protocol version") => {
+                self.record("old release stopped");
+            }
+            Action::View(view) => {
+                self.nodes[node].versions.check(view.version).unwrap();
+                if !view.is_provisional() {
+                    self.checks.established.insert(view.cluster);
+                }
+                self.count_view_changes(node, view);
+            }
             _ => {}
         }
     }

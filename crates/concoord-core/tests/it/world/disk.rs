@@ -2,9 +2,9 @@
 //! by block.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 
 use bytes::Bytes;
+use concoord_core::address::Address;
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::replica::Event;
 use concoord_core::snapshot::{self, SnapshotMetadata};
@@ -37,7 +37,7 @@ pub(super) struct Disk {
     /// until a snapshot of the cluster is persisted here.
     aside: Option<(ReplicaId, u64)>,
     /// Replicas to ask for the cluster if the folder is empty.
-    pub(super) rejoin: Vec<SocketAddr>,
+    pub(super) rejoin: Vec<Address>,
     segments: BTreeMap<u64, Segment>,
     snapshots: BTreeMap<u64, Bytes>,
     /// Deleted segments whose deletion is not synced.
@@ -226,7 +226,7 @@ impl Disk {
     }
 
     /// Sets the data aside and starts with an empty folder, to join these replicas.
-    pub(super) fn discard(&mut self, rejoin: Vec<SocketAddr>) {
+    pub(super) fn discard(&mut self, rejoin: Vec<Address>) {
         let copy = self.folder.filter(|_| !self.snapshots.is_empty());
         let aside = copy.map(|folder| (folder.replica, self.last())).or(self.aside);
         *self = Self { rejoin, aside, ..Self::default() };

@@ -1,7 +1,6 @@
 //! Reads the state of the simulated cluster, and tells which replicas it can lose.
 
-use std::net::SocketAddr;
-
+use concoord_core::address::Address;
 use concoord_core::error::FatalError;
 use concoord_core::protocol::Answer;
 use concoord_core::replica::{Replica, StopReason};
@@ -10,8 +9,8 @@ use concoord_core::view::{ReplicaId, Role, View};
 use super::{Node, World};
 
 impl World {
-    pub(crate) fn address(&self, node: usize) -> SocketAddr {
-        self.nodes[node].address
+    pub(crate) fn address(&self, node: usize) -> Address {
+        self.nodes[node].address.clone()
     }
 
     pub(crate) fn is_up(&self, node: usize) -> bool {

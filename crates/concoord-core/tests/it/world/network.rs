@@ -2,9 +2,9 @@
 //! lost.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use bytes::BytesMut;
+use concoord_core::address::Address;
 use concoord_core::call::ConnectionId;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{PeerMessage, Purpose, Welcome, write_frame};
@@ -54,7 +54,7 @@ impl World {
             self.schedule(when, SimEvent::Input(end, incarnation, Event::PeerLost(id)));
         }
         for purpose in [Purpose::Stream, Purpose::Greet] {
-            self.dial_at(self.now + REDIAL, from, self.nodes[to].address, purpose);
+            self.dial_at(self.now + REDIAL, from, self.nodes[to].address.clone(), purpose);
         }
     }
 
@@ -171,27 +171,27 @@ impl World {
         }
     }
 
-    pub(super) fn dial_at(
-        &mut self,
-        when: Time,
-        node: usize,
-        address: SocketAddr,
-        purpose: Purpose,
-    ) {
+    pub(super) fn dial_at(&mut self, when: Time, node: usize, address: Address, purpose: Purpose) {
         let incarnation = self.nodes[node].incarnation;
-        if self.dialling.insert((node, incarnation, address, purpose)) {
+        if self.dialling.insert((node, incarnation, address.clone(), purpose)) {
             self.schedule(when, SimEvent::Dial(node, incarnation, address, purpose));
         }
     }
 
     /// Connects if the replica still wants to and is not connected. Tries again later on failure.
-    pub(super) fn try_dial(&mut self, node: usize, address: SocketAddr, purpose: Purpose) {
+    pub(super) fn try_dial(&mut self, node: usize, address: Address, purpose: Purpose) {
         let Some(replica) = self.nodes[node].replica.as_ref() else { return };
         let wanted = replica
             .contacts()
             .iter()
             .any(|contact| contact.address == address && contact.purpose == purpose);
-        let Some(to) = self.nodes.iter().position(|other| other.address == address) else { return };
+        let Some(to) = self.nodes.iter().position(|other| other.address == address) else {
+            // A node may get this address later.
+            if wanted {
+                self.dial_at(self.now + REDIAL, node, address, purpose);
+            }
+            return;
+        };
         let is_open = purpose == Purpose::Stream && self.streams.contains_key(&(node, to));
         if !wanted || is_open {
             return;
@@ -206,7 +206,7 @@ impl World {
             let when = self.now + if refused { 100 } else { DIAL_TIMEOUT };
             self.schedule(
                 when,
-                SimEvent::Input(node, incarnation, Event::Unreached(address, refused)),
+                SimEvent::Input(node, incarnation, Event::Unreached(address.clone(), refused)),
             );
         }
         let Some(other) = self.nodes[to].replica.as_mut().filter(|_| !deaf) else {
@@ -218,7 +218,7 @@ impl World {
         let (id, other_incarnation) = (self.nodes[to].id, self.nodes[to].incarnation);
         self.schedule(
             self.now + 50,
-            SimEvent::Input(node, incarnation, Event::Welcomed(address, welcome)),
+            SimEvent::Input(node, incarnation, Event::Welcomed(address.clone(), welcome)),
         );
         if accepted {
             self.count += 1;

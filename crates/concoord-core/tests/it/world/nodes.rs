@@ -1,10 +1,12 @@
 //! Processes of replicas: start, pause, crash and stop.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_core::address::Address;
+use concoord_core::error::{FatalError, RestoreError};
 use concoord_core::replica::{Config, Event, Hosting, Replica};
+use concoord_core::version::Versions;
 use concoord_core::view::{Member, Process, ReplicaId};
 
 use super::disk::{Disk, End};
@@ -17,7 +19,7 @@ impl World {
     /// Adds a node, on which a replica can be started. Returns its index.
     pub(crate) fn add_node(&mut self) -> usize {
         let at = self.nodes.len();
-        let address = SocketAddr::from(([127, 0, 0, 1], 14_000 + u16::try_from(at).unwrap()));
+        let address = Address::from(([127, 0, 0, 1], 14_000 + u16::try_from(at).unwrap()));
         self.nodes.push(Node {
             address,
             replica: None,
@@ -31,6 +33,7 @@ impl World {
             disk: Disk::default(),
             served: false,
             learner: false,
+            versions: Versions::SUPPORTED,
             stopped: None,
         });
         at
@@ -43,7 +46,7 @@ impl World {
         newcomer
     }
 
-    pub(crate) fn start(&mut self, node: usize, mut bootstrap: Vec<SocketAddr>) {
+    pub(crate) fn start(&mut self, node: usize, mut bootstrap: Vec<Address>) {
         self.trace(node, || format!("start {bootstrap:?}"));
         let mut id = ReplicaId(self.random.number() | 1);
         let seed = self.random.number();
@@ -56,7 +59,7 @@ impl World {
                 Some((own, found, torn)) => (id, recovered, tail) = (own, Some(found), torn),
                 None => slot.disk.begin(id, &mut self.random),
             }
-            bootstrap.extend(&slot.disk.rejoin);
+            bootstrap.extend_from_slice(&slot.disk.rejoin);
         }
         if recovered.is_some() {
             self.record("recovered");
@@ -67,7 +70,14 @@ impl World {
         let slot = &mut self.nodes[node];
         let learner = slot.learner;
         let witness = self.witnesses.contains(&node);
-        let member = Member { process, durable, learner, witness, ..Member::new(id, slot.address) };
+        let member = Member {
+            process,
+            durable,
+            learner,
+            witness,
+            versions: slot.versions,
+            ..Member::new(id, slot.address.clone())
+        };
         slot.list = Arc::default();
         let hosting = if witness {
             Hosting::without_code(LIST.clone())
@@ -77,7 +87,33 @@ impl World {
             Hosting::native(Box::new(List(Arc::clone(&slot.list))))
         };
         slot.worker = Worker::default();
-        let config = Config {
+        let config = self.config(member, bootstrap, seed);
+        let slot = &mut self.nodes[node];
+        slot.replica = Some(match recovered {
+            Some(recovered) => match Replica::recover(config, hosting, recovered) {
+                Err(FatalError::Version(_) | FatalError::Restore(RestoreError::Version(_))) => {
+                    return self.record("old release refused its data");
+                }
+                recovered => recovered.unwrap(),
+            },
+            None => Replica::new(config, hosting),
+        });
+        slot.id = id;
+        slot.incarnation += 1;
+        slot.stopped = None;
+        slot.served = false;
+        slot.waiting.clear();
+        // The new process is not paused.
+        slot.paused_until = 0;
+        let incarnation = slot.incarnation;
+        let first = self.now + self.random.below(TICK);
+        self.schedule(first, SimEvent::Tick(node, incarnation));
+        self.dial(node);
+    }
+
+    fn config(&self, member: Member, bootstrap: Vec<Address>, seed: u64) -> Config {
+        let is_founder = self.founders.contains(&member.address);
+        Config {
             member,
             bootstrap,
             restore: None,
@@ -92,23 +128,10 @@ impl World {
             worker_timeout: Duration::from_secs(5),
             refused_is_dead: self.refused_is_dead,
             session_secret: [1; 32],
+            founders: if is_founder { self.founders.clone() } else { Vec::new() },
+            removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),
-        };
-        slot.replica = Some(match recovered {
-            Some(recovered) => Replica::recover(config, hosting, recovered).unwrap(),
-            None => Replica::new(config, hosting),
-        });
-        slot.id = id;
-        slot.incarnation += 1;
-        slot.stopped = None;
-        slot.served = false;
-        slot.waiting.clear();
-        // The new process is not paused.
-        slot.paused_until = 0;
-        let incarnation = slot.incarnation;
-        let first = self.now + self.random.below(TICK);
-        self.schedule(first, SimEvent::Tick(node, incarnation));
-        self.dial(node);
+        }
     }
 
     /// Ends the process without notice.
@@ -155,6 +178,32 @@ impl World {
     /// Starts replicas on that node with `--learner` from now on.
     pub(crate) fn set_learner(&mut self, node: usize) {
         self.nodes[node].learner = true;
+    }
+
+    /// Installs another release on a stopped node.
+    pub(crate) fn install(&mut self, node: usize, versions: Versions) {
+        self.nodes[node].versions = versions;
+    }
+
+    /// Gives a stopped node another address.
+    pub(crate) fn move_to(&mut self, node: usize, address: Address) {
+        self.nodes[node].address = address;
+    }
+
+    /// Tells the replicas without a leader the addresses of all nodes, as a domain name would.
+    pub(crate) fn look_up_names(&mut self) {
+        let addresses: Vec<_> = self.nodes.iter().map(|node| node.address.clone()).collect();
+        for node in self.up() {
+            if !self.nodes[node].replica.as_ref().is_some_and(Replica::has_leader) {
+                self.step_replica(node, Event::Found(addresses.clone()));
+            }
+        }
+    }
+
+    /// Replaces the disk of a stopped node by one that knows of no cluster.
+    pub(crate) fn replace_disk(&mut self, node: usize) {
+        self.lose_disk(node);
+        self.nodes[node].disk.rejoin.clear();
     }
 
     pub(crate) fn leave(&mut self, node: usize) {

@@ -21,7 +21,7 @@ fn view(members: Vec<(Member, Role)>) -> View {
         number: 7,
         members,
         removed: Vec::new(),
-        dismissed: Vec::new(),
+        ..View::default()
     }
 }
 

@@ -1,7 +1,6 @@
 mod crashes;
 
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
@@ -19,11 +18,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn owner() -> FolderOwner {
-    FolderOwner {
-        class: "bank.Account".into(),
-        address: SocketAddr::from(([127, 0, 0, 1], 14000)),
-        witness: false,
-    }
+    FolderOwner { class: "bank.Account".into(), witness: false }
 }
 
 fn open(folder: &Path) -> (Storage, Option<Recovered>) {
@@ -230,12 +225,6 @@ fn folder_of_another_replica_or_a_newer_version_is_refused() {
         refusal_of(folder.path(), other),
         "DIR belongs to a replica that was started without --witness: start it the same way, or \
          name another folder with --data-dir"
-    );
-    let other = FolderOwner { address: SocketAddr::from(([127, 0, 0, 1], 14001)), ..owner() };
-    assert_eq!(
-        refusal_of(folder.path(), other),
-        "DIR belongs to the replica at 127.0.0.1:14000, not 127.0.0.1:14001: start it with -a \
-         127.0.0.1 -p 14000, or name another folder with --data-dir"
     );
     let identity = folder.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();

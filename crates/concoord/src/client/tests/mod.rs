@@ -451,7 +451,7 @@ fn status_of_asks_a_follower_itself() {
 
 fn status_at(address: SocketAddr) -> Status {
     Status {
-        replica: Member::new(ReplicaId(1), address),
+        replica: Member::new(ReplicaId(1), address.into()),
         class: "Counter".into(),
         view: None,
         leader: Some(ReplicaId(2)),

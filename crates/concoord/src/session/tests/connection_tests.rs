@@ -56,7 +56,7 @@ fn stuck_timeout_restarts_with_the_next_request() {
 #[test]
 fn connected_client_learns_of_new_members() {
     let mut harness = Harness::open(&[1, 2, 3]);
-    let members = [1, 4, 5].map(address).to_vec();
+    let members = [1, 4, 5].map(|port| address(port).into()).to_vec();
     harness.send(&Answer::Members(members));
     harness.disconnect();
     harness.fail(4);

@@ -52,9 +52,8 @@ fn object_is_created_once_in_each_cluster() {
     harness.send(&Answer::Opened(SESSION));
     assert_eq!(harness.received_methods(), [(1, "acquire".into())]);
 
-    // The replicas restarted without data. They may give the next session the same id.
-    harness.send(&Answer::Expired(SESSION));
-    harness.results();
+    // The replicas restarted without data. A copy of the proxy connects with a new client.
+    let mut harness = Harness::new(&[1]);
     harness.call_created(&creation);
     harness.accept(1);
     harness.send(&welcome(ClusterId(CLUSTER.0 + 1), 1, 1, &[1]));

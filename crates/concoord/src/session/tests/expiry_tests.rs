@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn session_ends_if_its_cluster_no_longer_exists() {
+fn session_ends_if_its_cluster_no_longer_exists_and_calls_name_the_other_cluster() {
     let mut harness = Harness::open(&[1]);
     let open = harness.call();
     harness.received();
@@ -19,9 +19,8 @@ fn session_ends_if_its_cluster_no_longer_exists() {
     harness.call();
     assert_eq!(harness.accept(1).session, None);
     harness.send(&welcome(ClusterId(2), 1, 1, &[1]));
-    assert_eq!(harness.received(), [Request::Open]);
-    harness.send(&Answer::Opened(SessionId(1)));
-    assert_eq!(calls(&harness.received()), [(1, 1)]);
+    let Some((_, Err(Error::Refused(text)))) = harness.session.next_result() else { panic!() };
+    assert!(text.contains("another cluster, 0000000000000002"), "{text}");
 }
 
 #[test]

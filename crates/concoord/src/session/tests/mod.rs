@@ -19,6 +19,7 @@ use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE, SESSIO
 use concoord_core::protocol::{
     Answer, ClientHello, Hello, PREAMBLE, Welcome, read_message, take_frame,
 };
+use concoord_core::version::Version;
 use concoord_test::Random;
 
 use super::link::{PROBE_DELAY, PROBE_TIMEOUT, STUCK_TIMEOUT};
@@ -44,11 +45,12 @@ fn address(port: u16) -> SocketAddr {
 fn welcome(cluster: ClusterId, replica: u16, leader: u16, members: &[u16]) -> Welcome {
     Welcome::Client {
         cluster,
-        replica: address(replica),
-        leader: Some(address(leader)),
-        members: members.iter().copied().map(address).collect(),
+        replica: address(replica).into(),
+        leader: Some(address(leader).into()),
+        members: members.iter().copied().map(address).map(Into::into).collect(),
         class: "Counter".into(),
         session_timeout_ms: 10_000,
+        version: Version::default(),
     }
 }
 

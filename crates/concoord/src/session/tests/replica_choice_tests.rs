@@ -32,7 +32,7 @@ fn client_moves_to_a_new_leader_with_its_open_calls() {
     let mut harness = Harness::open(&[1, 2]);
     harness.call();
     harness.received();
-    harness.send(&Answer::Leader(address(2)));
+    harness.send(&Answer::Leader(address(2).into()));
     harness.serve(2, &[1, 2]);
     assert_eq!(calls(&harness.received()), [(2, 2)]);
 }
@@ -142,4 +142,26 @@ fn client_with_a_session_retries_while_its_cluster_restarts() {
     harness.disconnect();
     assert!(refuse_all(&mut harness) >= Duration::from_secs(60));
     assert_eq!(harness.results(), []);
+}
+
+/// The replicas advertise ports 11 to 13, which drop all packets. The client knows ports 1 to 3.
+#[test]
+fn client_behind_mapped_ports_makes_one_short_attempt_at_advertised_addresses() {
+    let members = [11, 12, 13];
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.call();
+    harness.accept(1);
+    harness.send(&welcome(CLUSTER, 11, 11, &members));
+    harness.disconnect();
+    harness.accept(2);
+    harness.send(&welcome(CLUSTER, 12, 11, &members));
+    let within = Duration::from_millis(150);
+    assert_eq!(
+        harness.session.dial(harness.now),
+        Dial::Connect { address: address(11).into(), within }
+    );
+    harness.session.connection_lost(harness.now, "no answer".into());
+    harness.accept(2);
+    harness.send(&welcome(CLUSTER, 12, 13, &members));
+    assert_eq!(harness.received(), [Request::Open]);
 }

@@ -30,7 +30,7 @@ fn client_finds_the_new_leader_after_the_old_one_pauses() {
     harness.advance(PROBE_DELAY);
     assert_eq!(harness.received(), [Request::KeepAlive(SESSION)]);
     harness.advance(PROBE_DELAY);
-    harness.send(&Answer::Leader(address(3)));
+    harness.send(&Answer::Leader(address(3).into()));
     harness.serve(3, &[1, 2, 3]);
     assert_eq!(calls(&harness.received()), [(2, 2)]);
     harness.send(&returned(2));

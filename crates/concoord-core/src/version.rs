@@ -1,0 +1,88 @@
+//! Protocol versions: how two releases work in one cluster.
+//!
+//! A protocol version defines the messages, the log entries, the state in snapshots, and what
+//! applying an entry computes. Each program supports a range of versions, and sends it in its hello.
+//!
+//! - A connection carries only messages of versions that both ends support.
+//! - Entries, snapshots and results follow the *cluster version*,
+//!   [`View::version`](crate::view::View::version). The leader raises it by a log entry once all
+//!   members support the next one. So all replicas change their behaviour at the same index.
+//! - A replica that does not support the cluster version can't join. If it is a member, it stops
+//!   before it applies an entry or a snapshot of that version.
+//!
+//! `docs/compatibility.md` has the rules for adding a version.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A protocol version. It is encoded as one byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version(pub u8);
+
+/// The protocol versions that a program supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// The lowest one.
+    pub min: Version,
+    /// The highest one.
+    pub max: Version,
+}
+
+/// A program does not support the cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster uses protocol version {needed}, but this release of ConCoord supports only \
+     {supported}: install the release that the cluster runs"
+)]
+pub struct UnsupportedVersion {
+    needed: Version,
+    supported: Versions,
+}
+
+impl Versions {
+    /// The versions of this program.
+    pub const SUPPORTED: Self = Self { min: Version(1), max: Version(1) };
+
+    /// Returns the highest version in both ranges, if there is one.
+    #[must_use]
+    pub fn negotiate(self, other: Self) -> Option<Version> {
+        Some(self.max.min(other.max)).filter(|version| *version >= self.min.max(other.min))
+    }
+
+    /// Checks that the range contains a version.
+    ///
+    /// # Errors
+    /// If it does not.
+    pub fn check(self, needed: Version) -> Result<(), UnsupportedVersion> {
+        if (self.min..=self.max).contains(&needed) {
+            return Ok(());
+        }
+        Err(UnsupportedVersion { needed, supported: self })
+    }
+}
+
+impl Default for Version {
+    fn default() -> Self {
+        Versions::SUPPORTED.max
+    }
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self::SUPPORTED
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { min, max } = self;
+        if min == max { min.fmt(f) } else { write!(f, "{min}-{max}") }
+    }
+}

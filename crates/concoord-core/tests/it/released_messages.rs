@@ -1,0 +1,53 @@
+//! Messages that released versions have sent keep their meaning and their encoding.
+//!
+//! Each line of `released/N/messages.txt` has a type and a message in hexadecimal. These files never
+//! change. `decoded.txt` may change only if a field or variant is renamed.
+
+use std::fmt::Debug;
+use std::fs;
+use std::path::Path;
+
+use concoord_core::protocol::{
+    Answer, Hello, PeerMessage, Received, Request, Transfer, Welcome, read_message,
+};
+use concoord_core::version::Versions;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+fn decode<M: Debug + Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
+    let message: M = read_message(bytes).unwrap();
+    assert_eq!(postcard::to_stdvec(&message).unwrap(), bytes, "{message:?}");
+    format!("{message:?}")
+}
+
+#[test]
+fn messages_of_all_supported_versions_are_decoded() {
+    for version in Versions::SUPPORTED.min.0..=Versions::SUPPORTED.max.0 {
+        let folder =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{version}"));
+        let mut decoded = String::new();
+        for line in fs::read_to_string(folder.join("messages.txt")).unwrap().lines() {
+            let (kind, hex) = line.split_once(' ').unwrap();
+            let bytes: Vec<u8> = (0..hex.len())
+                .step_by(2)
+                .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+                .collect();
+            let text = match kind {
+                "Answer" => decode::<Answer>(&bytes),
+                "Hello" => decode::<Hello>(&bytes),
+                "PeerMessage" => decode::<PeerMessage>(&bytes),
+                "Received" => decode::<Received>(&bytes),
+                "Request" => decode::<Request>(&bytes),
+                "Transfer" => decode::<Transfer>(&bytes),
+                "Welcome" => decode::<Welcome>(&bytes),
+                _ => panic!("unknown type {kind}"),
+            };
+            decoded += &format!("{kind} {text}\n");
+        }
+        let expected = folder.join("decoded.txt");
+        if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+            fs::write(&expected, &decoded).unwrap();
+        }
+        assert_eq!(decoded, fs::read_to_string(expected).unwrap());
+    }
+}

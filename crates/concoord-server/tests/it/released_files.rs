@@ -1,0 +1,48 @@
+//! Data folders and backups that released versions have written are still read.
+//!
+//! `released/create.py` has written each archive with the program of its version.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use concoord_core::version::Versions;
+use concoord_test::SOON;
+
+use crate::processes::{Host, client, concoord};
+
+#[test]
+fn data_folders_and_backups_of_all_versions_are_served() {
+    for version in 1..=Versions::SUPPORTED.max.0 {
+        let archive =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{version}.tar.gz"));
+        let folder = tempfile::tempdir().unwrap();
+        assert!(
+            Command::new("tar")
+                .arg("-xzf")
+                .arg(archive)
+                .current_dir(&folder)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let host = Host::new();
+        for replica in [
+            host.start(&["--data-dir", &path("data")]),
+            host.restore(&path("backup"), &["--trust"]),
+        ] {
+            let address = replica.address.to_string();
+            assert_eq!(client(&address, SOON).getvalue().unwrap(), 42);
+            // Each line has the arguments of a call and its result, separated by tabs.
+            for line in fs::read_to_string(path("expected")).unwrap().lines() {
+                let (arguments, expected) = line.rsplit_once('\t').unwrap();
+                let output = concoord(&["call", "-b", &address])
+                    .args(arguments.split('\t'))
+                    .output()
+                    .unwrap();
+                assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
+            }
+        }
+    }
+}

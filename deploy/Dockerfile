@@ -1,0 +1,14 @@
+# In the root of the checkout: docker build -f deploy/Dockerfile -t concoord .
+FROM rust:1.95-bookworm AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends python3-pip
+COPY . /source
+RUN pip wheel /source --no-deps --wheel-dir /wheels
+
+FROM python:3.13-slim-bookworm
+RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
+RUN useradd --uid 1000 --create-home concoord && install -d -o concoord /data /keys
+USER 1000
+# Copy your class into this folder.
+WORKDIR /app
+EXPOSE 14000
+ENTRYPOINT ["concoord"]

@@ -1,0 +1,106 @@
+# Three durable replicas. They need the secret `concoord`. See docs/guide/kubernetes.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: concoord
+spec:
+  clusterIP: None
+  # Replicas must find each other in order to become ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: concoord}
+  ports:
+    - {name: concoord, port: 14000}
+    - {name: metrics, port: 9400}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: concoord
+spec:
+  serviceName: concoord
+  replicas: 3
+  # No replica is ready until a majority runs.
+  podManagementPolicy: Parallel
+  # Before the next pod restarts, DNS caches must have the new address of the last one.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {app.kubernetes.io/name: concoord}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: concoord}
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: concoord}
+      containers:
+        - name: replica
+          image: registry.example.com/concoord:2.0.0
+          args:
+            - replica
+            - --objectname=concoord.object.counter.Counter
+            - --advertise=$(POD).$(DOMAIN):14000
+            # Keep this list when you scale: further pods join through it.
+            - --boot=concoord-0.$(DOMAIN):14000,concoord-1.$(DOMAIN):14000,concoord-2.$(DOMAIN):14000
+            - --data-dir=/data/replica
+            - --metrics=0.0.0.0:9400
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: DOMAIN, value: concoord.$(NAMESPACE).svc.cluster.local}
+            - {name: CONCOORD_KEY_FILE, value: /keys/cluster}
+          ports:
+            - {name: concoord, containerPort: 14000}
+            - {name: metrics, containerPort: 9400}
+          # Reading a large data folder takes time.
+          startupProbe:
+            httpGet: {path: /livez, port: concoord}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: concoord}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: concoord}
+            periodSeconds: 2
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: keys, mountPath: /keys, readOnly: true}
+      volumes:
+        - name: keys
+          secret: {secretName: concoord, defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 2Gi}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: concoord
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: concoord}
