@@ -1,0 +1,166 @@
+"""The commands of `deploy/`, on hosts whose addresses change."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+import yaml
+from machine import IS_POSSIBLE, TOOLS, Machine
+from pods import Pods
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+DEPLOY = Path(__file__).parents[3] / "deploy"
+REPLICA = "replica -o concoord.object.counter.Counter"
+
+
+@pytest.fixture
+def pods() -> Iterator[Pods]:
+    if not IS_POSSIBLE:
+        pytest.skip(f"needs root and {', '.join(TOOLS)}")
+    with Machine() as machine:
+        yield Pods(machine)
+
+
+def ids(status: dict) -> set[str]:
+    return {member["id"] for member in status["members"]}
+
+
+def start_stateful_set(pods: Pods, *names: str) -> None:
+    _, stateful_set, _ = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    command = " ".join(stateful_set["spec"]["template"]["spec"]["containers"][0]["args"])
+    command = command.replace("$(DOMAIN)", pods.domain).replace("/data/", "")
+    for name in names:
+        pods.start(name, command.replace("$(POD)", name))
+    pods.wait_until_ready(*names)
+
+
+@pytest.mark.timeout(180)
+def test_stateful_set_is_restarted_scaled_and_repaired_without_a_failed_call(pods: Pods) -> None:
+    a, b, c, d, e = (f"concoord-{n}" for n in range(5))
+    start_stateful_set(pods, a, b, c)
+    first = pods.status()
+
+    with pods.load("rolling restart"):
+        for pod in (c, b, a):
+            pods.delete(pod)
+            start_stateful_set(pods, pod)
+            assert ids(pods.status()) == ids(first)
+
+    with pods.load("from 3 to 5 and back"):
+        start_stateful_set(pods, d, e)
+        assert len(ids(pods.status())) == 5
+        for pod in (e, d):
+            pods.delete(pod)
+            pods.run(f"members remove {pod}.{pods.domain}")
+        assert ids(pods.status()) == ids(first)
+
+    with pods.load("loss of the leader's host with its disk"):
+        lost = pods.status()["leader"].split(".")[0]
+        pods.machine.run("root", f"ip -n {lost} link set eth0 down")
+        pods.delete(lost, "KILL")
+        pods.machine.run("ann", f"rm -r {lost}/replica")
+        start_stateful_set(pods, lost)
+        repaired = pods.status()
+        assert len(ids(repaired) & ids(first)) == 2
+
+    with pods.load("full stop"):
+        for pod in (a, b, c):
+            pods.delete(pod)
+        # The replica that stopped last is not needed.
+        start_stateful_set(pods, b, a)
+    start_stateful_set(pods, c)
+    last = pods.status()
+    assert (last["cluster"], ids(last)) == (first["cluster"], ids(repaired))
+    assert all(ip in pods.run("dns zone -n example.com") for ip in pods.ips.values())
+
+
+def test_replicas_that_advertise_ip_addresses_all_move_at_once(pods: Pods) -> None:
+    joining = f"{REPLICA} -w -a $IP -b {pods.domain}:14000"
+    pods.start("a", f"{REPLICA} -w -a $IP")
+    for pod in "bc":
+        pods.start(pod, joining)
+    pods.wait_until_ready(*"abc")
+    before = pods.status()
+    with pods.load("all move"):
+        for pod in "abc":
+            pods.delete(pod, "KILL")
+        for pod in "cab":
+            pods.start(pod, joining)
+        pods.wait_until_ready(*"abc")
+    after = pods.status()
+    assert ids(after) == ids(before)
+    assert {each["address"].split(":")[0] for each in after["members"]} == {*pods.ips.values()}
+
+
+def test_name_with_several_addresses_founds_no_cluster(pods: Pods) -> None:
+    for pod in "abc":
+        pods.create(pod)
+    for pod in "abc":
+        pods.start(pod, f"{REPLICA} -a $IP -b {pods.domain}:14000")
+    line = f"sleep 7; concoord snapshot save backup -b {pods.domain}:14000 || true"
+    assert pods.machine.run("ann", line).count("is joining") == 3
+
+
+def test_client_of_compose_fails_over_behind_mapped_ports(pods: Pods) -> None:
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    del services["key"]
+    rules = ""
+    for name, service in services.items():
+        pods.start(name, " ".join(service["command"]).replace("/data/", ""))
+        _, outer, inner = service["ports"][0].split(":")
+        rules += f"tcp dport {outer} dnat to {pods.ips[name]}:{inner};"
+    pods.wait_until_ready(*services)
+    leader = pods.status()["leader"].split(":")[0]
+    table = f"""table ip ports {{
+        chain direct {{ type filter hook output priority -300; tcp dport 14000 drop; }}
+        chain mapped {{ type nat hook output priority -100; {rules} }}
+    }}\n"""
+    pods.machine.run("root", "nft -f -", stdin=table)
+    # The client connects to the leader first.
+    ports = sorted(services, key=lambda name: name != leader)
+    with pods.load("mapped ports", ",".join(f"10.0.0.1:1400{name[-1]}" for name in ports)):
+        pods.stop(leader, "KILL")
+
+
+def test_systemd_unit_is_the_same_on_three_hosts(pods: Pods) -> None:
+    unit = (DEPLOY / "systemd/concoord.service").read_text().replace("\\\n", "")
+    command = re.search(r"ExecStart=\S+ (.*)", unit)[1].replace("/var/lib/", "")
+    for name, value in re.findall(
+        r'(\w+)="?([^"\n]*)', (DEPLOY / "systemd/concoord.env").read_text()
+    ):
+        command = re.sub(rf"\$\{{?{name}}}?", value.replace("10.0.0.1", "10.0.0.4"), command)
+    for pod in "abc":
+        pods.start(pod, command)
+    pods.wait_until_ready(*"abc")
+    assert len(ids(pods.status())) == 3
+
+
+def test_first_replica_at_a_new_address_joins_the_cluster_of_its_domain(pods: Pods) -> None:
+    first = f"{REPLICA} -a $IP -n {pods.domain} --dns-port 5353"
+    pods.start("a", first)
+    pods.start("b", f"{REPLICA} --advertise b:14000 -b a")
+    pods.wait_until_ready(*"ab")
+    before = pods.status()
+    pods.delete("a")
+    pods.start("a", first)
+    pods.wait_until_ready("a")
+    assert pods.status()["cluster"] == before["cluster"]
+    # The name server resolves the name that b advertises.
+    dig = f"dig +short -p 5353 @{pods.ips['a']} {pods.domain}"
+    pods.machine.run("ann", f"until {dig} | grep {pods.ips['b']}; do sleep 0.1; done")
+
+
+def test_default_data_folder_does_not_depend_on_the_current_folder(pods: Pods) -> None:
+    machine = pods.machine
+    for folder, value in (("/", "1"), ("/var/tmp", "2")):
+        replica = machine.spawn("ann", f"echo $$ >pid; cd {folder}; exec concoord {REPLICA} -w")
+        assert "connected." in replica.stdout.readline()
+        assert (
+            machine.run("ann", "concoord call increment_and_get; kill $(cat pid)").strip() == value
+        )
+        replica.wait()
