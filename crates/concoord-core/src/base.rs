@@ -2,9 +2,10 @@
 //! consensus, the state machine, and what it knows of the other members.
 //!
 //! A component ([`Requests`](crate::requests), [`Membership`](crate::membership),
-//! [`Snapshots`](crate::snapshots), [`Health`](crate::health)) gets the base as a parameter. So it
-//! can see who leads, propose entries, and send messages. Components never see each other: the
-//! [`Replica`](crate::replica::Replica) passes on what one of them returns.
+//! [`Snapshots`](crate::snapshots), [`Health`](crate::health), [`Upgrades`](crate::upgrades)) gets
+//! the base as a parameter. So it can see who leads, propose entries, and send messages. Components
+//! never see each other: the [`Replica`](crate::replica::Replica) passes on what one of them
+//! returns.
 //! `docs/decisions/0015-base.md` gives the reason for this layer.
 
 mod clock;

@@ -15,7 +15,7 @@ use crate::fingerprint::Fingerprint;
 use crate::object::Interface;
 use crate::value::{Arguments, Value};
 
-/// Source files by their relative paths, such as `shop/rules.py`. Together they have at most
+/// Source files by their relative paths, such as `shop/rules.py`. Their total size is at most
 /// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).
 pub type Sources = BTreeMap<String, Bytes>;
 

@@ -11,7 +11,11 @@
 //! An entry adds one learner, promotes one learner, or removes one member (Raft thesis, section
 //! 4.1). The leader proposes the next change after it has applied the last one. So each quorum
 //! shares a replica with each quorum before the change, and two groups can't commit different
-//! entries.
+//! entries. A change takes effect when it is applied, as in etcd. In the thesis it takes effect
+//! when it is appended.
+//!
+//! A new address of a member and a new cluster version are such changes, too. They don't alter the
+//! voters.
 //!
 //! # Joining
 //!
@@ -22,7 +26,8 @@
 //! 3. The leader notes the end of its log as a goal for the learner. If the learner reaches it
 //!    within 200 ms, the leader promotes it. Otherwise it sets the next goal.
 //!
-//! `founding` explains how replicas that all have the same `-b` create their cluster.
+//! `-b` is the option of `concoord replica` that lists addresses to join through. `founding`
+//! explains how replicas that all have the same list create their cluster.
 //!
 //! # Restarts and new addresses
 //!
@@ -39,12 +44,15 @@
 //!
 //! The leader removes a member
 //!
-//! - that asks to leave or has diverged, once a majority of the other voters is responsive;
-//! - that an operator wants to remove, if the others have a quorum;
+//! - that asks to leave or has diverged. A voter stays until a majority of the other voters is
+//!   responsive;
+//! - that an operator wants to remove. A voter stays unless a majority of the other voters has sent
+//!   a message within two election timeouts;
 //! - whose process is proven dead, unless it is durable;
-//! - if a new replica asks to join and answers at its address;
-//! - that was silent for the dead timeout. By default, durable members are exempt. A silent voter is
-//!   removed only if there are at least three voters, and a majority of them is responsive.
+//! - whose address now belongs to a new replica, which asks to join and answers there;
+//! - that was silent for the dead timeout. Durable members are exempt, unless the leader was
+//!   started with `--dead-timeout`. A silent voter is removed only if there are at least three
+//!   voters, and a majority of them is responsive.
 //!
 //! A leader never proposes its own removal: it transfers leadership first. A proposed removal can't
 //! be withdrawn. If a silent member returns, its own vote may commit its removal. If another voter
@@ -121,7 +129,7 @@ use crate::witness;
 /// Ticks between two requests to join or to leave.
 const REQUEST_TICKS: u64 = 10;
 
-/// Maximum addresses to join through. The latest ones count.
+/// Maximum addresses to join through. Beyond it, the oldest ones are dropped.
 const FOUND_MAX: usize = 2 * MEMBERS_MAX;
 
 #[derive(Default)]
@@ -277,7 +285,7 @@ impl Membership {
             Welcome::Removed(view) if !is_joining => {
                 self.handle_own_removal(&view, is_diverged, base);
             }
-            // At its start, a replica reports a wrong `-b` by stopping.
+            // A refusal at the start means that `-b` is wrong, so the replica stops with an error.
             Welcome::Refused(reason)
                 if was_greeted && base.liveness.last_leader_contact().is_zero()
                     || is_joining && self.contacts.is_bootstrap(address) =>
@@ -659,7 +667,8 @@ impl Membership {
         if is_diverged && !delay.is_zero() {
             reason += &format!("; the leader adds it after {} s", delay.as_secs());
         }
-        // A provisional cluster may never be established, so a founder does not remember it.
+        // A provisional cluster may never be established. So a founder restarts with its `-b` list,
+        // not with the addresses of that cluster.
         base.restart(if view.is_provisional() { Vec::new() } else { view.addresses() }, reason);
     }
 

@@ -9,24 +9,27 @@
 //! # Steps
 //!
 //! An upgrade is a two-phase commit. The leader is the coordinator, and the log stores its
-//! decision. Below, *commit* means that decision, not the commit of an entry in Raft.
+//! decision. Below, *commit* means that decision, not the commit of an entry in Raft. A *step* is
+//! one operation on an object: a call, a timer that fires, or the end of a session.
 //!
 //! 1. An operator calls [`UPGRADE`](crate::protocol::UPGRADE) with the new code. Once the call is
-//!    applied, the upgrade is *pending*: the state machine defers all steps of hosted objects
-//!    (calls, timers, ends of sessions). Reads of these objects wait, too.
-//!    Built-in objects and sessions continue.
+//!    applied, the upgrade is *pending*. Replicas still apply entries, but the state machine queues
+//!    (*defers*) all steps of hosted objects. Reads of these objects wait, too. Built-in objects
+//!    and sessions continue.
 //! 2. Each replica prepares: it copies its hosted objects to a second worker, which migrates them
 //!    to the new code. The replica resends the result to the leader until the upgrade ends.
-//! 3. The leader proposes [`Command::EndUpgrade`]. It commits if the migration has succeeded on all
-//!    reachable replicas, and on a majority of the voters. Witnesses don't count. It aborts if a
-//!    migration fails or times out, or if too few voters are reachable.
+//! 3. The leader proposes its decision as [`Command::EndUpgrade`]. A commit needs a successful
+//!    migration on all reachable members, including learners, and on a majority of the voters.
+//!    Witnesses count in neither condition. The leader aborts if a migration fails or times out, or
+//!    if too few voters are reachable.
 //! 4. At a commit, the second worker replaces the first one. At an abort, the second worker is
 //!    killed. In both cases the deferred steps then run.
 //!
 //! # Invariants
 //!
 //! - The hosted objects don't change while an upgrade is pending. So all replicas migrate the same
-//!   state, even at different times. Checkpoints are ignored, since they reorder Python sets.
+//!   state, even at different times. The state machine ignores checkpoints meanwhile: a checkpoint
+//!   reloads the objects, which reorders Python sets.
 //! - The pending upgrade and its deferred steps are replicated state. A replica that restarts, or
 //!   installs a snapshot, continues at step 2.
 //! - A migration changes only a copy, so an abort has nothing to undo.
@@ -69,14 +72,16 @@ pub(crate) struct Upgrades {
     preparation: Option<Preparation>,
     /// Whether the worker of this joining replica is loading the cluster's code.
     is_loading: bool,
-    /// Whether a member with objects has compared its code with that of this replica.
+    /// Whether a member with objects has welcomed this replica. That welcome contains the cluster's
+    /// code if this replica has other code.
     is_code_compared: bool,
 }
 
 /// The first phase of the pending upgrade, as this replica sees it.
 struct Preparation {
     id: UpgradeId,
-    /// The local time after which this replica aborts the upgrade, if it leads.
+    /// The local time after which this replica aborts the upgrade, if it leads. The timeout counts
+    /// from the start of this replica's own migration.
     deadline: Duration,
     /// The results of the migration: this replica's own, and those that its peers have reported.
     results: BTreeMap<ReplicaId, Result<(), ExternalError>>,
@@ -117,7 +122,8 @@ impl Upgrades {
     }
 
     /// At a follower, reports its result to the leader. At the leader, returns the decision to
-    /// propose, if there is one. Both may be lost, so the replica repeats this regularly.
+    /// propose, if there is one. A report or a proposal may be lost, so the replica calls this
+    /// regularly.
     pub(crate) fn report_or_decide(&self, base: &mut Base) -> Option<Command> {
         let preparation = self.preparation.as_ref()?;
         if base.is_serving_leader() {
@@ -142,8 +148,9 @@ impl Upgrades {
         }
     }
 
-    /// Whether this new replica must first get or load the code of that peer. If it joins through a
-    /// witness, the leader connects to it before it has received any code.
+    /// Whether this joining replica must turn that peer away until it has loaded the cluster's
+    /// code. A witness sends no code. So after a request through a witness, the leader may connect
+    /// before this replica has any.
     pub(crate) fn lacks_code_of(&self, peer: &PeerHello, base: &Base) -> bool {
         let differs = !peer.member.witness && peer.fingerprint != base.machine.code().fingerprint;
         needs_state(base) && (self.is_loading || differs && !self.is_code_compared)

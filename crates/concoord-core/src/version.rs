@@ -1,12 +1,14 @@
 //! Protocol versions: how two releases work in one cluster.
 //!
-//! A protocol version defines the messages, the log entries, the state in snapshots, and what
-//! applying an entry computes. Each program supports a range of versions, and sends it in its hello.
+//! A protocol version defines the messages, the log entries, the state in snapshots, and the
+//! results of applying an entry. Each release supports a range of versions. Replicas and clients
+//! send their range in the hello.
 //!
 //! - A connection carries only messages of versions that both ends support.
 //! - Entries, snapshots and results follow the *cluster version*,
-//!   [`View::version`](crate::view::View::version). The leader raises it by a log entry once all
-//!   members support the next one. So all replicas change their behaviour at the same index.
+//!   [`View::version`](crate::view::View::version). The leader raises it by a log entry, to the
+//!   highest version that all members and all joining replicas support. So all replicas change
+//!   their behaviour at the same index.
 //! - A replica that does not support the cluster version can't join. If it is a member, it stops
 //!   before it applies an entry or a snapshot of that version.
 //!

@@ -1,7 +1,7 @@
-//! The classes in the files of this host, as `-o` names them.
+//! The classes in the files of this host, as the option `-o` of `concoord replica` names them.
 //!
-//! A new cluster starts with them, and a backup is migrated to them. A replica of an existing cluster
-//! runs the cluster's code instead, and only reports a difference.
+//! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
+//! existing cluster runs the cluster's code instead, and only reports a difference.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ pub(crate) enum BackupError {
     Migration(#[from] LoadError),
 }
 
-/// Loads the classes. Returns the worker if there is one. `has_cluster`: the replica gets the code
-/// from its data folder or from other members, so it does not need the files.
+/// Loads the classes of `-o`. Also returns their worker, if any class is hosted. `has_cluster`: the
+/// replica gets the code from its data folder or from other members, so a failure to load the files
+/// is only a warning.
 pub(crate) async fn load(
     object: &ObjectSpec,
     has_cluster: bool,

@@ -5,8 +5,9 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use concoord_core::address::Address;
 
-/// Resolves an address. Returns `None` unless it names this host and no other one. This blocks while
-/// the C library looks up a name.
+/// Resolves an address. Returns `None` unless all its IP addresses belong to this host. If a name
+/// has IPv4 addresses, its IPv6 addresses are ignored. This blocks while the C library looks up a
+/// name.
 pub(crate) fn local_address(address: &Address) -> Option<SocketAddr> {
     let mut found: BTreeSet<SocketAddr> = address.to_string().to_socket_addrs().ok()?.collect();
     // Connections prefer IPv4, which is sorted first.

@@ -1,8 +1,11 @@
 //! Switches between workers with different code, as the core's [`CodeAction`]s demand.
 //!
-//! During an upgrade there are two workers: the current one, and one with the new code that migrates
-//! a copy of the objects. A replica that lags or replays its log may apply the commit before its own
-//! migration has ended. The requests after the commit then wait here.
+//! During an upgrade there are two workers: the current one, and one with the new code that
+//! migrates a copy of the objects. In this module, *commit* means the decision to switch to the new
+//! code ([`CodeAction::Commit`]), not the commit of an entry in Raft.
+//!
+//! A replica that lags or replays its log may apply the commit before its own migration has ended.
+//! The requests after the commit then wait here.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -58,7 +61,8 @@ impl WorkerSwitch {
         match action {
             WorkerAction::Code(CodeAction::Load(_)) | WorkerAction::Restore(_) => {
                 self.cancel_migration();
-                // The reads that are left must see the restored state.
+                // Only reads are left in the queue. They must see the restored state, so this
+                // request goes first.
                 self.waiting.push_front(action);
             }
             // Bypass the queue: the old worker may be stuck at this call, which blocks the
@@ -101,6 +105,7 @@ impl WorkerSwitch {
         self.current.as_ref().expect("only a replica with code has requests for a worker")
     }
 
+    /// Whether the call with that number is still in the queue, so that no worker has it yet.
     fn is_waiting(&self, number: u64) -> bool {
         self.waiting.iter().any(|action| {
             let WorkerAction::Apply { calls, .. } = action else { return false };
@@ -129,7 +134,8 @@ impl WorkerSwitch {
         true
     }
 
-    /// Cancels the migration and all waiting requests except reads: a snapshot replaces them.
+    /// Cancels the migration and all waiting requests except reads. The state that follows replaces
+    /// their effects.
     fn cancel_migration(&mut self) {
         self.next = None;
         // The core assumes that the worker has the code of the last commit.

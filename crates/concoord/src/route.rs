@@ -2,10 +2,10 @@
 //!
 //! # The problem
 //!
-//! A client knows the addresses that its user gave it, and the members that the last replica
-//! reported. Some of these replicas may be dead, paused or replaced. The client should reach the
-//! leader, since that answers fastest. But any replica forwards calls, so a follower is good
-//! enough if the leader can't be reached from here.
+//! A client knows the addresses and names that its user gave it (the *bootstrap*), and the members
+//! that the last replica reported. Some of these replicas may be dead, paused or replaced. The
+//! client should reach the leader, since that answers fastest. But any replica forwards calls, so a
+//! follower is good enough if the leader can't be reached from here.
 //!
 //! # The steps
 //!
@@ -19,9 +19,9 @@
 //!    follower, and stays until a new leader is reported.
 //! 4. If a replica stops answering, the client leaves it and tries the others first.
 //!
-//! Behind mapped ports or a proxy, the addresses that members advertise may drop all packets. So
-//! until the client has reached one of them, it tries the bootstrap first, and makes only one short
-//! attempt to move to the leader.
+//! Behind mapped ports or a proxy, a client may be unable to reach the addresses that members
+//! advertise. Until it has reached one of them, the client tries the bootstrap first. It also gives
+//! a move to the leader only one short attempt.
 //!
 //! # Bounds
 //!
@@ -45,10 +45,10 @@ use crate::error::Attempts;
 /// is short, so that an address whose packets get lost does not delay the others.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same for all further rounds, for slow networks.
+/// The timeout in all further rounds. It is longer, for slow networks.
 const ATTEMPT_TIMEOUT_LATER: Duration = Duration::from_secs(2);
 
-/// The same for a move to the leader, until the client has reached an advertised address.
+/// The timeout for a move to the leader, until the client has reached an advertised address.
 const FIRST_MOVE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The pause after the first round. It doubles with each round, except while a replica reports that
@@ -103,7 +103,8 @@ pub(crate) struct Route {
     look_up_at: Duration,
     /// Whether all names have been looked up since a replica last accepted the client.
     is_looked_up: bool,
-    /// The members that a replica last reported. They may replace all addresses of the bootstrap.
+    /// The members that a replica last reported. The client needs them once all replicas of the
+    /// bootstrap have been replaced.
     members: Vec<Address>,
     /// Whether a member has ever accepted the client at its advertised address.
     reaches_members: bool,

@@ -10,7 +10,7 @@
 //!
 //! - `remove_leader.txt`: an operator removes the leader
 //! - `force_solo.txt`: an operator makes a replica continue alone
-//! - `forks.txt`: two operators do
+//! - `forks.txt`: two operators make different replicas continue alone
 
 use std::collections::BTreeMap;
 use std::time::Duration;

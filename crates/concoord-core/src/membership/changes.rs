@@ -196,8 +196,8 @@ impl Changes {
         None
     }
 
-    /// Returns the reason to remove that member now, if there is one. The first that applies is
-    /// logged.
+    /// Returns the reason to remove that member now, if there is one. If several apply, the order
+    /// of the checks determines which one the view records.
     fn reason(&self, member: &Member, role: Role, base: &Base) -> Option<RemovalReason> {
         let id = member.id;
         let is_learner = role == Role::Learner;
@@ -271,8 +271,9 @@ impl Changes {
                 && (!stays || self.is_requested(&AdminRequest::Promote(MemberSelector::Id(id))))
             {
                 if view.is_provisional() {
-                    // The other learners must store this entry before they become voters. Until
-                    // then they may abandon the cluster.
+                    // This entry establishes the cluster. A learner that lacks it may still abandon
+                    // the cluster, and so must not become a voter. New goals make each learner
+                    // store the entry first.
                     self.goals.clear();
                 }
                 return Some(Change::Promote(id));

@@ -31,7 +31,7 @@ pub(super) struct Contacts {
     unchecked: BTreeMap<ReplicaId, ViewId>,
     /// The cluster that this replica is joining, once a peer has named it.
     cluster: Option<ViewId>,
-    /// Addresses of `-b` to greet once, where members may be that this replica does not know.
+    /// Addresses of `-b` to greet once after a restart. Unknown members may answer there.
     to_greet: BTreeSet<Address>,
     /// More addresses to greet once, from the last name lookup or from the view of a peer.
     discovered: BTreeSet<Address>,

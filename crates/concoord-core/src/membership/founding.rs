@@ -2,19 +2,22 @@
 //!
 //! # Problem
 //!
-//! A *founder* is a replica whose own address is in its `-b` list. A founder without data can't
-//! tell a first start from the loss of its disk. And two founders may decide at the same time to
-//! create a cluster.
+//! A *founder* is a replica whose `-b` list contains its own address and at least one other. A
+//! replica with `--learner` or `--witness` is never a founder. A founder without data can't tell a
+//! first start from the loss of its disk. And two founders may decide at the same time to create a
+//! cluster.
 //!
 //! # Steps
 //!
 //! 1. A founder connects to all addresses of the list. If a cluster answers, it joins. Founders
 //!    that have no data and know of no cluster answer [`Welcome::Empty`].
-//! 2. If a majority of the list is empty, the empty founder with the lowest address creates a
-//!    *provisional* cluster, which serves no clients. This *creator* is its only voter.
+//! 2. The empty founder with the lowest address creates a *provisional* cluster, which serves no
+//!    clients. This *creator* is its only voter. For the first five seconds, all founders must be
+//!    empty. After that, a majority of the list is enough. A founder with another key prevents the
+//!    creation, since it may have data.
 //! 3. The other founders join it as learners.
-//! 4. Once a majority of the list has stored the first snapshot, the creator promotes a learner.
-//!    This entry *establishes* the cluster.
+//! 4. Once a majority of the list, including the creator, has stored the cluster's state, the
+//!    creator promotes a learner. This entry *establishes* the cluster.
 //!
 //! # Invariant
 //!
@@ -45,11 +48,12 @@ use crate::protocol::{PeerHello, Welcome};
 use crate::readiness::list;
 use crate::view::{View, ViewId};
 
-/// How long a majority waits for the other founders, which may have data. Also how long a founder
-/// tries to join a provisional cluster.
+/// How long a founder waits for all other founders, which may have data, before a majority is
+/// enough. Also how long a founder tries to join a provisional cluster.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// How long the answer of a founder counts. The server connects again more often.
+/// How long the answer of a founder stays valid. The server reconnects at shorter intervals, which
+/// renews the answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Ticks between two log lines about missing founders.
@@ -73,7 +77,7 @@ enum FounderAnswer {
     Empty,
     /// It is empty, but has another list, or advertises another address.
     OtherList,
-    /// It has another key, so it may be a member that can't say so.
+    /// It has another key, so the handshake fails. It may be a member of a cluster.
     OtherKey,
     /// It has data, or knows of a cluster.
     NotEmpty,
@@ -193,10 +197,12 @@ pub(super) fn must_abandon(hello: &PeerHello, base: &Base) -> bool {
         return false;
     }
     if creator.id == base.id() {
+        // Of two creators, the one with the lower cluster id continues.
         hello.view_id.is_some_and(|theirs| {
             theirs.creator == Some(hello.member.id) && theirs.cluster < base.view().cluster
         })
     } else {
+        // The creator has restarted under a new id, so it no longer has the cluster's state.
         hello.member.address == creator.address && hello.member.id != creator.id
     }
 }

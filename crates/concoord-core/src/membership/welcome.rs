@@ -5,14 +5,14 @@
 //! ([`check_hello`]):
 //!
 //! - It accepts a replica that has no view yet, and one with a compatible view.
-//! - It tells a replica that was removed, or that has an earlier recovery epoch. That one deletes
-//!   its state and joins again.
+//! - It answers [`Welcome::Removed`] to a removed replica, and to one with an earlier recovery
+//!   epoch. That replica deletes its state and joins again.
 //! - It refuses a replica of another cluster, of another fork, with another default class, or
 //!   without support for the cluster version.
 //!
-//! A first replica that is started again after a crash would start a second cluster. So members
-//! greet the addresses of removed members, and such a replica joins the cluster that greets it
-//! ([`follows_greeting`]).
+//! A replica without `-b` that is started again after a crash would start a second cluster. So
+//! members greet the addresses of removed members, and such a replica joins the cluster that greets
+//! it ([`follows_greeting`]).
 
 use super::founding::is_empty_founder;
 use tracing::Level;
@@ -107,6 +107,7 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
 fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Option<Welcome> {
     let config = base.config();
     let ours = base.joined_view().map(View::id).or_else(|| joins.copied());
+    // A view id has a creator only while its cluster is provisional.
     let must_wait = match (ours, hello.view_id) {
         (None, None) if base.phase() == Phase::Joining && is_empty_founder(joins, base) => {
             let address = config.member.address.clone();

@@ -137,8 +137,9 @@ impl Machine {
         }
         emit(Effect::UpgradeEnded(result.clone().map(|()| migration.code)));
         self.answer_operator(call, result, emit);
-        // Each step keeps the times of its own entry, so that no timer overtakes it. For the
-        // divergence check, its result belongs to the present entry.
+        // Send the deferred steps to the worker. Each step keeps the times of its original entry,
+        // so that no timer overtakes it. The divergence check counts its result under `index`, the
+        // entry that ends the upgrade.
         for (hosted, times, call) in deferred {
             let number = self.add_hosted(Hosted { index, ..hosted });
             emit(Effect::HostDeferred(hosted.index, times, HostedCall { number, ..call }));

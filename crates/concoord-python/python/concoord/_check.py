@@ -77,7 +77,8 @@ def check(cls: type) -> list[Finding]:
         for rule, problem in faults(program, node)
         for finding in _report(program, node, rule, problem)
     ]
-    # No worker guards the constructor here: it would really write the file or start the thread.
+    # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
+    # from writing a file or starting a thread.
     if not any(each.rule in EFFECTS for each in found):
         with _waits.separate():
             found += _try_snapshot(program, cls)

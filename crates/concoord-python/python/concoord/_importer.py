@@ -1,8 +1,12 @@
 """Imports hosted classes from the source files in the replicated state.
 
-The first replica of a cluster, and `concoord upgrade`, collect these files: each `.py` file that
-the import of a class can reach below the folder of that class, or below the current folder. All
-other workers get them from their replica, and ignore the `.py` files in these folders.
+A worker that starts from the files of its host *collects* the source files. It takes each `.py`
+file that the import of a class can reach below the folder of that class, or below the current
+folder. The standard library and installed packages are not collected. The collected files become
+the cluster's code when a replica creates a cluster, and at `concoord upgrade`.
+
+A worker that runs the cluster's code gets the files from its replica. It ignores the `.py` files
+in these folders.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ class Importer:
     """A finder for `sys.meta_path` that imports modules from `sources`."""
 
     def __init__(self, classes: Iterable[str], sources: dict[str, bytes] | None) -> None:
-        """Use these files, by their relative paths. With `None`, collect those of this host."""
+        """Import from `sources`, keyed by relative path. With `None`, collect this host's files."""
         self.sources = sources or {}
         self._is_collecting = sources is None
         self._packages = Packages()

@@ -28,7 +28,7 @@ def migrate(instance: Any, name: str) -> None:
 
 
 def check_attributes(old: Any, new: Any) -> None:
-    """Raise an error if the old object lacks an attribute that the new `__init__` sets."""
+    """Raise an error if the migrated object `old` lacks an attribute of the fresh object `new`."""
     missing = [name for name in getattr(new, "__dict__", ()) if not hasattr(old, name)]
     if missing:
         message = (
@@ -39,7 +39,7 @@ def check_attributes(old: Any, new: Any) -> None:
 
 
 def check_waits(waits: Waits, objects: dict[Any, Any], *, can_wake: bool) -> None:
-    """Raise an error if a timer or a parked call would be lost."""
+    """Raise an error if a timer or a parked call would be lost, or if the migration woke a call."""
     for timer in waits.timers:
         if not hasattr(objects[timer.key], timer.method):
             message = (

@@ -41,12 +41,14 @@ impl AddressOptions {
             let port = self.port.unwrap_or_else(|| advertise.port());
             return Ok((listen(ip, Some(port))?, advertise.clone()));
         }
-        // All hosts may have the same command. Take the first entry of -b that is free on this one.
-        // A single entry always names another replica.
+        // All hosts may run the same command. Take the first entry of -b, in sorted order, that
+        // names this host and whose port is free. If -b has only one entry, that entry names
+        // another replica.
         let entries = boot.map(Bootstrap::entries).filter(|entries| entries.len() > 1);
         for entry in entries.unwrap_or_default() {
             let Some(local) = local_address(&entry) else { continue };
-            // A host may resolve its own name to a loopback address, unlike other hosts.
+            // For a name, listen on all addresses: a host may resolve its own name to a loopback
+            // address, which other hosts can't reach.
             let default_ip = entry.as_ip().map_or_else(|| wildcard(Some(local)), |it| it.ip());
             let ip = given_ip.unwrap_or(default_ip);
             if (ip.is_unspecified() || ip == local.ip())

@@ -194,13 +194,14 @@ pub(super) fn run(
         config.dns =
             Some(name_server(options, domain, own.map_or_else(host_address, |own| own.ip()))?);
     }
-    // A replica with a data folder may be a member. Without -b, it remains one.
+    // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
+    // member, and would then create no cluster.
     let is_new = config
         .data_dir
         .as_ref()
         .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
     let may_create = is_new && !options.learner && !options.witness;
-    // A founder logs by itself what it waits for.
+    // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
     let boot = boot_text.filter(|_| config.founders.is_empty());
     runtime()?.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
@@ -212,8 +213,9 @@ pub(super) fn run(
     })
 }
 
-/// Returns the domain of `-n`, if a cluster with the same key answers there. Its first replica may
-/// have been restarted at a new address, and must not create a second cluster under the same name.
+/// Returns the domain of `-n`, if a cluster with the same key answers there. A replica without `-b`
+/// then joins that cluster. Otherwise a restart at a new address would create a second cluster
+/// under the same domain.
 fn running_cluster(options: &Options) -> Option<String> {
     let domain = options.domainname.clone()?;
     ReplicaConnection::open(&with_key(&domain, &options.key.credentials().path()), DOMAIN_TIMEOUT)
@@ -316,7 +318,7 @@ async fn serve(
         report_serving(&address, is_witness);
     };
     let running = driver::run(listener, config, on_serving, stop);
-    // While the replica waits to join, messages name the address in `-b`, which may be wrong.
+    // The address in `-b` may be wrong, so print regularly why the replica still waits.
     let joining = report_waiting(boot.as_deref(), &address, may_create, &is_serving);
     let ended = tokio::select! {
         ended = running => ended,
@@ -427,12 +429,15 @@ fn configure(
     if let Some(boot) = boot {
         let mut entries = boot.entries();
         if entries.len() == 1 || !entries.contains(&config.advertise) {
+            // The list names only other replicas: join their cluster.
             config.bootstrap = boot.addresses().into_iter().map(Address::Ip).collect();
             config.join_names = boot.has_names().then_some(boot);
         } else if options.learner || options.witness {
+            // A learner or a witness can't found a cluster, so it joins through the others.
             entries.retain(|other| *other != config.advertise);
             config.bootstrap = entries;
         } else {
+            // The list contains this replica, which makes it a founder.
             config.founders = entries;
         }
     }
