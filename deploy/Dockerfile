@@ -8,7 +8,7 @@ FROM python:3.13-slim-bookworm
 RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
 RUN useradd --uid 1000 --create-home concoord && install -d -o concoord /data /keys
 USER 1000
-# Copy your class into this folder.
+# To host your class, copy it into this folder: append `COPY booking.py .` to this file.
 WORKDIR /app
 EXPOSE 14000
 ENTRYPOINT ["concoord"]
