@@ -6,7 +6,10 @@ use std::thread;
 
 use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Call, Outcome, Refusal, SessionId};
-use concoord_core::limits::{ARGUMENT_BYTES_MAX, CLIENT_FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT};
+use concoord_core::limits::{
+    ARGUMENT_BYTES_MAX, CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT,
+    LOG_HELD_BYTES_MAX, PEER_UNREAD_BYTES_MAX,
+};
 use concoord_core::protocol::{
     Answer, ClientHello, HEADER_BYTES, Hello, PREAMBLE, Request, Welcome, write_frame,
 };
@@ -18,8 +21,12 @@ use crate::tls_stream::{
     TlsStream, assert_bytes_are_refused, assert_plain_bytes_are_refused, exchange,
 };
 
-/// Twice the memory that the flood of arguments takes.
-const FLOOD_MIB_MAX: u64 = 640;
+/// The arguments of the flood take 320 MiB. If a follower gets no processor time, the leader also
+/// keeps its log for it, and fills a buffer that may have twice the size of its content. The last
+/// 64 MiB are for the program and the uncommitted entries.
+const FLOOD_MIB_MAX: u64 = 320
+    + ((CLIENT_BEGUN_BYTES_MAX + LOG_HELD_BYTES_MAX + 2 * PEER_UNREAD_BYTES_MAX) >> 20) as u64
+    + 64;
 
 /// Several times the normal memory use, but a small part of what the attackers announce.
 const RESIDENT_MIB_MAX: u64 = 200;
