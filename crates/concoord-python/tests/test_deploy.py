@@ -164,3 +164,20 @@ def test_default_data_folder_does_not_depend_on_the_current_folder(pods: Pods) -
             machine.run("ann", "concoord call increment_and_get; kill $(cat pid)").strip() == value
         )
         replica.wait()
+
+
+def test_replicas_that_swap_ip_addresses_recover_from_outdated_names(pods: Pods) -> None:
+    for pod in "abc":
+        pods.create(pod)
+    for pod in "abc":
+        pods.start(pod, f"{REPLICA} --data-dir data --advertise {pod}:14000 -b a,b,c")
+    pods.wait_until_ready(*"abc")
+    for pod in "abc":
+        pods.stop(pod)
+    # Each replica starts in the next pod, while its name still leads to the previous one.
+    moves = {"a": "b", "b": "c", "c": "a"}
+    for name, pod in moves.items():
+        pods.start(pod, f"{REPLICA} --data-dir ../{name}/data --advertise {name}:14000 -b a,b,c")
+    hosts = "".join(f"{pods.ips[pod]} {name}\n" for name, pod in moves.items())
+    pods.machine.run("root", "sleep 2; cat >/etc/hosts", stdin=hosts)
+    pods.wait_until_ready(*"abc")

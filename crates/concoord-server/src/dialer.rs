@@ -25,6 +25,9 @@ pub(crate) const REDIAL: Duration = Duration::from_millis(100);
 /// How long an attempt may take, from the first packet to the welcome.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long resolving a name may take. The C library waits five seconds for each dead DNS server.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How long sent data may stay unacknowledged before TCP closes the connection.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(5);
 
@@ -103,6 +106,7 @@ impl Dialer {
         address: &Address,
         purpose: Purpose,
     ) -> Result<(Rc<Connection>, Reader, Welcome), DialError> {
+        let address = resolve(address, RESOLVE_TIMEOUT).await.map_err(DialError::Name)?;
         match timeout(DIAL_TIMEOUT, self.greet(address, purpose)).await {
             Ok(greeted) => greeted,
             Err(_) => Err(DialError::NoAnswer),
@@ -111,10 +115,9 @@ impl Dialer {
 
     async fn greet(
         &self,
-        address: &Address,
+        address: SocketAddr,
         purpose: Purpose,
     ) -> Result<(Rc<Connection>, Reader, Welcome), DialError> {
-        let address = resolve(address, DIAL_TIMEOUT).await.map_err(DialError::Name)?;
         // Try each key: the peer may have missed a key rotation.
         let keys: Vec<ClusterKey> = self.keys.ring().keys().cloned().collect();
         for key in keys {

@@ -29,7 +29,7 @@ use crate::replica_handle::ReplicaHandle;
 use crate::snapshot_transfer::{self, SnapshotReceiver};
 use crate::task::Task;
 
-/// Pause before a name without an address is resolved again.
+/// Pause before an address is tried again that has led to no host, or to a replica with another one.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Connections to and from the peers of one replica.
@@ -156,69 +156,75 @@ struct OutgoingPeers {
     streams: RefCell<BTreeMap<ReplicaId, (Address, Rc<Connection>)>>,
 }
 
+/// At which of its addresses a peer has answered.
+enum Reached {
+    Advertised,
+    Alias,
+}
+
 impl OutgoingPeers {
     /// Keeps a connection to that address. Connects again when it breaks.
-    async fn keep_connected(self: Rc<Self>, address: Address, purpose: Purpose) {
-        let mut peer = None;
+    ///
+    /// A stream leads only to the address that its peer advertises. At any other address, this only
+    /// greets the peer: a second stream would replace the first one, and a name with an outdated IP
+    /// address must be resolved again.
+    async fn keep_connected(self: Rc<Self>, address: Address, wanted: Purpose) {
+        let mut purpose = wanted;
         let mut last_error = String::new();
         loop {
-            let mut is_unresolved = false;
-            // If the peer is connected already through another of its addresses, don't open a stream
-            // to this one. The two streams would replace each other for ever.
-            let has_stream = peer.is_some_and(|id| self.streams.borrow().contains_key(&id));
-            if purpose != Purpose::Stream || !has_stream {
-                let ended = self.connect(address.clone(), purpose, &mut peer).await;
-                if let Some(refused) = ended.as_ref().err().and_then(DialError::is_refusal) {
-                    self.inbox.post(Event::Unreached(address.clone(), refused));
-                }
-                is_unresolved = matches!(ended, Err(DialError::Name(_)));
-                let has_other_keys = matches!(ended, Err(DialError::NoCommonKey));
-                let error = ended.map_or_else(|error| error.to_string(), |()| String::new());
-                // Log each error once, not at every attempt.
-                if error != last_error && has_other_keys {
-                    tracing::warn!("no connection to {address}: {error}");
-                } else if error != last_error && !error.is_empty() {
-                    tracing::debug!("no connection to {address}: {error}");
-                }
-                if has_other_keys {
-                    // An operator may wait for this replica to join.
-                    self.inbox
-                        .post(Event::Welcomed(address.clone(), Welcome::Denied(error.clone())));
-                }
-                last_error = error;
-            }
-            // A replica of another cluster may answer greetings for ever, so they are less frequent.
-            // A new first replica waits 300 ms for one.
-            let pause = if is_unresolved {
+            let ended = self.connect(address.clone(), purpose).await;
+            let is_alias = matches!(ended, Ok(Reached::Alias));
+            let pause = if is_alias || matches!(ended, Err(DialError::Name(_))) {
                 RESOLVE_PAUSE
-            } else if purpose == Purpose::Greet {
+            } else if wanted == Purpose::Greet {
+                // A replica of another cluster may answer greetings for ever, so they are less
+                // frequent. A new first replica waits 300 ms for one.
                 2 * REDIAL
             } else {
                 REDIAL
             };
+            purpose = if is_alias { Purpose::Greet } else { wanted };
+            match ended {
+                Ok(_) => last_error.clear(),
+                Err(error) => self.report_failure(&address, &error, &mut last_error),
+            }
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// Connects to a replica, reports its welcome, and serves the stream until it breaks. Sets
-    /// `peer` to the id of the replica.
-    async fn connect(
-        &self,
-        address: Address,
-        purpose: Purpose,
-        peer: &mut Option<ReplicaId>,
-    ) -> Result<(), DialError> {
+    fn report_failure(&self, address: &Address, error: &DialError, last_error: &mut String) {
+        if let Some(refused) = error.is_refusal() {
+            self.inbox.post(Event::Unreached(address.clone(), refused));
+        }
+        let text = error.to_string();
+        if matches!(error, DialError::NoCommonKey) {
+            // An operator may wait for this replica to join.
+            self.inbox.post(Event::Welcomed(address.clone(), Welcome::Denied(text.clone())));
+        }
+        // Log each error once, not at every attempt.
+        if text != *last_error && matches!(error, DialError::NoCommonKey | DialError::Name(_)) {
+            tracing::warn!("no connection to {address}: {text}");
+        } else if text != *last_error {
+            tracing::debug!("no connection to {address}: {text}");
+        }
+        *last_error = text;
+    }
+
+    /// Connects to a replica, reports its welcome, and serves the stream until it breaks.
+    async fn connect(&self, address: Address, purpose: Purpose) -> Result<Reached, DialError> {
         let (connection, mut reader, welcome) = self.dialer.dial(&address, purpose).await?;
         self.inbox.post(Event::Welcomed(address.clone(), welcome.clone()));
         let Welcome::Peer { member, .. } = welcome else {
             return Err(DialError::Welcome(Box::new(welcome)));
         };
-        let id = member.id;
-        *peer = Some(id);
+        if member.address != address {
+            return Ok(Reached::Alias);
+        }
         if purpose != Purpose::Stream {
             // The replica has what it wanted: the welcome.
-            return Ok(());
+            return Ok(Reached::Advertised);
         }
+        let id = member.id;
         connection.raise_unread_limit();
         self.streams.borrow_mut().insert(id, (address, Rc::clone(&connection)));
         self.inbox.post(Event::PeerReached(id));
@@ -231,7 +237,8 @@ impl OutgoingPeers {
         if remove(&self.streams, id, |(_, current)| Rc::ptr_eq(current, &connection)) {
             self.inbox.post(Event::PeerLost(id));
         }
-        Ok(ended?)
+        ended?;
+        Ok(Reached::Advertised)
     }
 
     /// Sends a snapshot and reports the result.
