@@ -285,9 +285,10 @@ impl Membership {
             Welcome::Removed(view) if !is_joining => {
                 self.handle_own_removal(&view, is_diverged, base);
             }
-            // A refusal at the start means that `-b` is wrong, so the replica stops with an error.
+            // If the replica has no other members, `-b` is wrong. Otherwise it continues: a replica
+            // of another cluster may use the address of one member, and the others need its vote.
             Welcome::Refused(reason)
-                if was_greeted && base.liveness.last_leader_contact().is_zero()
+                if was_greeted && base.view().members.len() == 1
                     || is_joining && self.contacts.is_bootstrap(address) =>
             {
                 base.stop(Err(FatalError::Refused(address.clone(), reason.into())));

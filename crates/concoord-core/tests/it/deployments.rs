@@ -135,13 +135,17 @@ fn found_under_faults(world: &mut World) {
 
 /// Starts all nodes, and waits until they are the voters. Upgrades those that are refused.
 fn settle(world: &mut World) {
-    for _ in 0..60 {
+    for round in 0..60 {
         for node in 0..world.nodes() {
             start(world, node);
         }
         world.look_up_names();
         world.run_for(SECOND / 2);
         for node in 0..world.nodes() {
+            // A member that the others refuse keeps running, and logs the reason.
+            if round == 20 && world.is_up(node) && !world.has_served(node) {
+                world.crash(node, End::Killed);
+            }
             if !world.is_up(node) {
                 world.install(node, NEW);
             }
@@ -303,4 +307,18 @@ fn version_is_not_raised_while_a_member_is_stopped() {
     assert_eq!(world.view().unwrap().0.version, OLD.max);
     start(&mut world, 0);
     world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEW.max);
+}
+
+#[test]
+fn member_restarts_although_another_cluster_answers_at_an_address_of_its_list() {
+    let mut world = running(3);
+    world.crash(2, End::Killed);
+    world.replace_disk(2);
+    let founders = std::mem::take(&mut world.founders);
+    world.start(2, Vec::new());
+    world.founders = founders;
+    world.run_for(SECOND);
+    world.crash(1, End::Killed);
+    start(&mut world, 1);
+    world.wait_for(10 * SECOND, |world| world.has_served(1));
 }
