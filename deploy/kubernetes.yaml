@@ -51,7 +51,7 @@ spec:
             - replica
             - --objectname=concoord.object.counter.Counter
             - --advertise=$(POD).$(DOMAIN):14000
-            # Keep this list when you scale: further pods join through it.
+            # After the first start, write --boot=$(DOMAIN):14000. Then no pod founds a second cluster.
             - --boot=concoord-0.$(DOMAIN):14000,concoord-1.$(DOMAIN):14000,concoord-2.$(DOMAIN):14000
             - --data-dir=/data/replica
             - --metrics=0.0.0.0:9400

@@ -194,6 +194,8 @@ impl Membership {
                 self.record_handshake(member, base);
                 if base.phase() == Phase::Joining
                     && let Some(view_id) = view_id
+                    // A creator that can greet may still be unreachable. Stay free for another one.
+                    && (hello.purpose != Purpose::Greet || view_id.creator.is_none())
                 {
                     self.contacts.add_unchecked(member.id, *view_id);
                     // Refuse other clusters from now on: their logs must not mix.

@@ -181,3 +181,49 @@ def test_replicas_that_swap_ip_addresses_recover_from_outdated_names(pods: Pods)
     hosts = "".join(f"{pods.ips[pod]} {name}\n" for name, pod in moves.items())
     pods.machine.run("root", "sleep 2; cat >/etc/hosts", stdin=hosts)
     pods.wait_until_ready(*"abc")
+
+
+def test_majority_founds_a_cluster_although_the_first_host_accepts_no_connections(
+    pods: Pods,
+) -> None:
+    for pod in "abc":
+        pods.create(pod)
+    rule = "chain input { type filter hook input priority 0; tcp dport 14000 drop; }"
+    pods.machine.run("root", "ip netns exec a nft -f -", stdin=f"table ip firewall {{ {rule}\n}}\n")
+    for pod in "abc":
+        pods.start(pod, f"{REPLICA} -b a,b,c")
+    pods.wait_until_ready(*"bc")
+
+
+def test_replica_starts_no_empty_cluster_because_its_port_is_in_use(pods: Pods) -> None:
+    machine = pods.machine
+    durable = f"concoord {REPLICA} -a 127.0.0.1 -w"
+    replica = machine.spawn("ann", f"echo $$ >pid; exec {durable}")
+    assert "connected." in replica.stdout.readline()
+    machine.run("ann", "kill $(cat pid)")
+    replica.wait()
+    assert machine.spawn("ann", f"concoord {REPLICA} -a 127.0.0.1").stdout.readline()
+    assert "port 14000 is in use" in machine.run("ann", f"! {durable} 2>&1")
+
+
+def test_replica_stops_if_it_lacks_the_key_or_an_address_in_the_list(pods: Pods) -> None:
+    command = f"! concoord {REPLICA} -b 10.0.0.7,10.0.0.8 2>&1"
+    assert "no entry of -b names this host" in pods.machine.run("ann", command)
+    without_key = f"rm -r .config/concoord; {command}"
+    assert "all replicas need the same key" in pods.machine.run("ann", without_key)
+
+
+def test_rebuilt_replicas_found_no_cluster(pods: Pods) -> None:
+    command = f"{REPLICA} --data-dir data -b a,b"
+    for pod in "ab":
+        pods.create(pod)
+    for pod in "ab":
+        pods.start(pod, command)
+    pods.wait_until_ready(*"ab")
+    for pod in "ab":
+        pods.stop(pod)
+    for pod in "ab":
+        pods.machine.run("ann", f"concoord rebuild --data-dir {pod}/data")
+        pods.start(pod, command)
+    line = "sleep 2; concoord snapshot save backup -b a,b || true"
+    assert pods.machine.run("ann", line).count("is joining") == 2

@@ -39,7 +39,7 @@ use crate::local_code;
 use crate::peers::Peers;
 use crate::process_watch::{ProcessWatch, own_process};
 use crate::replica_handle::ReplicaHandle;
-use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class};
+use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class, was_rebuilt};
 use crate::task::Task;
 use crate::worker::LoadError;
 use crate::worker_switch::WorkerSwitch;
@@ -258,8 +258,9 @@ impl Driver {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
         }
-        if hosting.object.is_none() && local_code.interfaces.is_empty() {
-            // Without a class, a founder can only join.
+        let has_class = hosting.object.is_some() || !local_code.interfaces.is_empty();
+        if !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt) {
+            // A founder can only join if it has no class, or if it has belonged to a cluster.
             bootstrap.extend_from_slice(&config.founders);
         }
         let member = Member {

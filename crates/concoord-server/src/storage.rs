@@ -43,6 +43,7 @@ use self::data_folder::{DataFolder, Identity};
 use self::discard::delete_discarded;
 use self::log_writer::{LogWriter, ToLogWriter};
 use self::recovery::FolderState;
+pub(crate) use self::data_folder::{is_unlocked, was_rebuilt};
 use self::segment_allocator::SegmentAllocator;
 use self::snapshot_writer::SnapshotWriter;
 

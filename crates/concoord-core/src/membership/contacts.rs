@@ -165,7 +165,10 @@ impl Contacts {
         let mut contacts: BTreeSet<Contact> = BTreeSet::new();
         if let Some(view) = base.joined_view() {
             let former = view.removed_unreplaced().map(|removed| &removed.address);
-            let known = former.chain(&self.to_greet).chain(&self.discovered).chain(&view.founders);
+            // An operator may have corrected `-b` since the provisional cluster was created.
+            let listed = base.config().founders.iter().filter(|_| view.is_provisional());
+            let founders = view.founders.iter().chain(listed);
+            let known = former.chain(&self.to_greet).chain(&self.discovered).chain(founders);
             for address in known.cloned().chain(to_greet) {
                 contacts.insert(Contact { address, id: None, purpose: Purpose::Greet });
             }

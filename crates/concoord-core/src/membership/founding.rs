@@ -13,8 +13,8 @@
 //!    that have no data and know of no cluster answer [`Welcome::Empty`].
 //! 2. The empty founder with the lowest address creates a *provisional* cluster, which serves no
 //!    clients. This *creator* is its only voter. For the first five seconds, all founders must be
-//!    empty. After that, a majority of the list is enough. A founder with another key prevents the
-//!    creation, since it may have data.
+//!    empty. After that, a majority of the list is enough. A listed replica prevents the creation
+//!    if it knows of a cluster, or has another key and so can't tell.
 //! 3. The other founders join it as learners.
 //! 4. Once a majority of the list, including the creator, has stored the cluster's state, the
 //!    creator promotes a learner. This entry *establishes* the cluster.
@@ -79,8 +79,10 @@ enum FounderAnswer {
     OtherList,
     /// It has another key, so the handshake fails. It may be a member of a cluster.
     OtherKey,
-    /// It has data, or knows of a cluster.
-    NotEmpty,
+    /// It belongs to an established cluster, or waits to join one.
+    KnowsCluster,
+    /// It belongs to a provisional cluster, or is a learner or witness that waits for any cluster.
+    Waiting,
 }
 
 impl Founding {
@@ -93,11 +95,13 @@ impl Founding {
             }
             Welcome::Empty { .. } => FounderAnswer::OtherList,
             Welcome::Denied(_) => FounderAnswer::OtherKey,
-            Welcome::Client { .. }
-            | Welcome::Peer { .. }
-            | Welcome::Removed(_)
-            | Welcome::Refused(_)
-            | Welcome::NotYet(_) => FounderAnswer::NotEmpty,
+            Welcome::Peer { member, view: None, .. } if member.learner || member.witness => {
+                FounderAnswer::Waiting
+            }
+            Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Refused(_) => {
+                FounderAnswer::KnowsCluster
+            }
+            Welcome::Client { .. } | Welcome::NotYet(_) => FounderAnswer::Waiting,
         };
         if own_list.contains(from) {
             self.answers.insert(from.clone(), (answer, base.now()));
@@ -119,8 +123,8 @@ impl Founding {
         for founder in founders {
             match self.answer_of(founder, base) {
                 Some(FounderAnswer::Empty) => empty.push(founder),
-                Some(FounderAnswer::OtherKey) => return false,
-                Some(FounderAnswer::OtherList | FounderAnswer::NotEmpty) | None => {}
+                Some(FounderAnswer::OtherKey | FounderAnswer::KnowsCluster) => return false,
+                Some(FounderAnswer::OtherList | FounderAnswer::Waiting) | None => {}
             }
         }
         let has_waited = base.clock.started().is_some_and(|start| start + WAIT <= base.now());
@@ -134,7 +138,7 @@ impl Founding {
         if joins.is_some_and(|view| view.creator.is_some()) {
             self.joining_for += base.config().tick;
             if self.joining_for >= WAIT {
-                base.restart(Vec::new(), "the new cluster has not added this replica".into());
+                base.restart(Vec::new(), "the creator of the new cluster has not added this replica".into());
             }
         } else if self.ticks % REMINDER_TICKS == FIRST_REMINDER_TICK {
             let text = if is_empty_founder(joins, base) {
@@ -163,7 +167,8 @@ impl Founding {
                     "has another -b list or advertises another address"
                 }
                 Some(FounderAnswer::OtherKey) => "has another key",
-                Some(FounderAnswer::NotEmpty) => "is joining a cluster",
+                Some(FounderAnswer::KnowsCluster) => "waits for an existing cluster",
+                Some(FounderAnswer::Waiting) => "is joining a cluster",
                 None => "does not answer",
             };
             text += &format!("; {founder} {problem}");

@@ -322,3 +322,13 @@ fn member_restarts_although_another_cluster_answers_at_an_address_of_its_list() 
     start(&mut world, 1);
     world.wait_for(10 * SECOND, |world| world.has_served(1));
 }
+
+#[test]
+fn empty_majority_founds_nothing_while_a_listed_replica_waits_for_a_cluster() {
+    let mut world = founders(1, 3);
+    world.start(2, vec![([127, 0, 0, 1], 15_000).into(), world.address(0)]);
+    start(&mut world, 0);
+    start(&mut world, 1);
+    world.run_for(20 * SECOND);
+    assert_eq!(world.view(), None);
+}

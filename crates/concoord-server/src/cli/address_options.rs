@@ -28,6 +28,12 @@ pub(super) struct AddressOptions {
 }
 
 impl AddressOptions {
+    /// Returns the ports that were not free, if the replica has searched for this one.
+    pub(super) fn skipped_ports(&self, port: u16) -> impl Iterator<Item = u16> {
+        let has_searched = self.port.is_none() && self.advertise.is_none() && PORTS.contains(&port);
+        (*PORTS.start()..port).filter(move |_| has_searched)
+    }
+
     /// Opens the socket of the replica. Returns it with the address to advertise.
     pub(super) fn listen(
         &self,
@@ -45,8 +51,10 @@ impl AddressOptions {
         // names this host and whose port is free. If -b has only one entry, that entry names
         // another replica.
         let entries = boot.map(Bootstrap::entries).filter(|entries| entries.len() > 1);
+        let mut names_only_other_hosts = entries.is_some();
         for entry in entries.unwrap_or_default() {
             let Some(local) = local_address(&entry) else { continue };
+            names_only_other_hosts = false;
             // For a name, listen on all addresses: a host may resolve its own name to a loopback
             // address, which other hosts can't reach.
             let default_ip = entry.as_ip().map_or_else(|| wildcard(Some(local)), |it| it.ip());
@@ -58,7 +66,16 @@ impl AddressOptions {
                 return Ok((listener, entry));
             }
         }
-        let listener = listen(given_ip.unwrap_or_else(host_address), self.port)?;
+        let ip = given_ip.unwrap_or_else(host_address);
+        if names_only_other_hosts && given_ip.is_none() {
+            // The address of this host may not be configured yet. After an error, systemd retries.
+            if ip.is_loopback() {
+                let text = "no entry of -b names this host: correct the list, or use -a";
+                return Err(Failure::new(Exit::Bind, text));
+            }
+            note("No entry of -b names this host, so this replica only joins an existing cluster.");
+        }
+        let listener = listen(ip, self.port)?;
         let address = reachable(listener.local_addr().map_err(Failure::failed)?);
         Ok((listener, address.into()))
     }

@@ -34,7 +34,7 @@ use crate::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
 use crate::driver::{self, RunError};
 use crate::logging;
 use crate::own_address::local_address;
-use crate::storage::stored_class;
+use crate::storage::{is_unlocked, stored_class};
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -251,10 +251,19 @@ fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Fail
         _ => options.key.credentials(),
     };
     let path = credentials.path();
-    // A new key can't be that of an existing cluster. The default file is created nevertheless: the
-    // first replica may be about to start on this host.
+    // A new key can't be that of another host. But the first replica may be about to start on this
+    // one, and then shares the default file.
+    let is_local = |boot: &Bootstrap| boot.entries().iter().all(|it| local_address(it).is_some());
     match (credentials, boot) {
         (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
+        (_, Some(boot)) if !path.exists() && !is_local(boot) => {
+            return Err(Failure::failed(format!(
+                "{} does not exist, and all replicas need the same key. Run this on a host that has \
+                 the key, or on any one if the cluster is new: `concoord key show | ssh HOST \
+                 concoord key add`",
+                path.display()
+            )));
+        }
         _ => KeyStore::load_or_create(&path),
     }?;
     Ok(path)
@@ -470,7 +479,20 @@ fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure>
     ];
     let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
     let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
-    Ok(Some(state.join(format!("concoord/{port}"))))
+    let folder_of = |port| state.join(format!("concoord/{port}"));
+    // Another program may have taken the port of a stopped replica. Don't start an empty one instead.
+    let has_state = |port| stored_class(&folder_of(port)).is_some();
+    let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
+    if !has_state(port)
+        && let Some(busy) = options.address.skipped_ports(port).find(is_stopped)
+    {
+        let text = format!(
+            "port {busy} is in use, and {} belongs to it: free the port, or choose one with -p",
+            folder_of(busy).display()
+        );
+        return Err(Failure::new(Exit::Bind, text));
+    }
+    Ok(Some(folder_of(port)))
 }
 
 fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {

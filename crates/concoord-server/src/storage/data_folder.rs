@@ -34,6 +34,16 @@ pub(super) const WAS: &str = "was";
 /// Some file systems create this folder at their root, which may be the data folder.
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// Returns whether `concoord rebuild` has set aside an earlier content of that folder.
+pub(crate) fn was_rebuilt(folder: &Path) -> bool {
+    DataFolder::content_of(folder).is_ok_and(|content| content.last_damaged > 0)
+}
+
+/// Returns whether that folder belongs to a replica that does not run.
+pub(crate) fn is_unlocked(folder: &Path) -> bool {
+    File::open(folder.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
+}
+
 /// An open data folder. It is locked, so that no other process can open it.
 #[derive(Debug)]
 pub(super) struct DataFolder {
@@ -175,21 +185,21 @@ impl DataFolder {
         }
         let identity = self.read_identity()?;
         self.check_owner(&identity, owner)?;
-        // An unused folder may have been created with another role.
+        // An unused folder may have been created with another class or role.
         Ok(Identity { owner: owner.clone(), ..identity })
     }
 
     /// Checks that the replica may continue with the files of that identity.
     fn check_owner(&self, identity: &Identity, owner: &FolderOwner) -> Result<(), StorageError> {
         let FolderOwner { class, witness } = &identity.owner;
-        let text = if *class != owner.class {
+        let text = if *class != owner.class && (identity.used || !identity.rejoin.is_empty()) {
             format!(
                 " contains a {class}, not a {}: start the replica with -o {class}, or name another \
                  folder with --data-dir",
                 owner.class
             )
         } else if !identity.used {
-            // There is no state yet that depends on the role.
+            // There is no state yet that depends on the class or the role.
             return Ok(());
         } else if *witness != owner.witness {
             let with = if *witness { "with" } else { "without" };
