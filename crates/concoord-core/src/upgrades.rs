@@ -65,7 +65,7 @@ use crate::entry::Command;
 use crate::error::ExternalError;
 use crate::events::CodeAction;
 use crate::protocol::{PeerHello, PeerMessage, Welcome};
-use crate::view::ReplicaId;
+use crate::view::{ReplicaId, Role};
 
 #[derive(Default)]
 pub(crate) struct Upgrades {
@@ -171,14 +171,16 @@ impl Preparation {
     fn decide(&self, base: &Base) -> Option<Result<(), UpgradeError>> {
         let view = base.view();
         let mut awaited = None;
-        for (member, _) in view.members.iter().filter(|(member, _)| !member.witness) {
+        for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
+            // Its first snapshot may need a checkpoint, which waits for the end of this upgrade.
+            let lacks_state = *role == Role::Learner && base.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {
                     let error =
                         UpgradeError::MigrationFailed(member.address.clone(), reason.clone());
                     return Some(Err(error));
                 }
-                None if member.id == base.id() || base.is_reachable(member.id) => {
+                None if member.id == base.id() || base.is_reachable(member.id) && !lacks_state => {
                     awaited = Some(member.address.clone());
                 }
                 Some(Ok(())) | None => {}

@@ -333,6 +333,19 @@ def test_state_with_sets_is_saved_after_an_upgrade(site: Site) -> None:
     until(lambda: not list(site.folder.glob("0/concoord-*/snapshot-1")))
 
 
+def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: Site) -> None:
+    with_set = FIRST.replace("[], DLock()", "[], DLock()\n        self.tags = {1}")
+    site.write(0, with_set)
+    site.start(0, "-o", "ledger.Ledger")
+    with concoord.connect(site.address()) as ledger:
+        ledger.add(1)
+    slow = with_migration("import time", "time.sleep(3)", source=with_set)
+    with site.begin_upgrade(slow, "--timeout", "15") as upgrade:
+        assert "Changing" in upgrade.stderr.readline()
+        site.start(1, "-b", site.address(0))
+        assert upgrade.wait() == 0
+
+
 def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -> None:
     site.form(2)
     site.start(2, "--witness", "-b", site.address(0))
