@@ -50,6 +50,8 @@ pub(crate) struct Health {
     rate: CallRate,
     /// Whether [`Action::Serving`] was returned.
     has_reported_serving: bool,
+    /// Whether a new worker is loading the code of a snapshot. That may fail.
+    is_loading_code: bool,
 }
 
 /// Work that is done in order: the number of the first unfinished item, and since when it is the
@@ -123,9 +125,14 @@ impl Health {
         self.divergence.set_members(view, base);
     }
 
+    pub(crate) const fn set_loading_code(&mut self, is_loading: bool) {
+        self.is_loading_code = is_loading;
+    }
+
     /// Tells the server when this replica is ready for the first time.
     pub(crate) fn report_serving(&mut self, base: &mut Base) {
         if !self.has_reported_serving
+            && !self.is_loading_code
             && base.phase() == Phase::Joined
             && self.not_ready(base).is_none()
         {

@@ -449,6 +449,7 @@ impl Replica {
             Ok(()) => {
                 self.health.end_restore();
                 self.upgrades.code_loaded();
+                self.health.set_loading_code(false);
             }
             Err(reason) => self.base.stop(Err(FatalError::WorkerRestore(reason))),
         }
@@ -706,6 +707,7 @@ impl Replica {
         let object = base.machine.restore(snapshot)?;
         if base.machine.has_worker() && *base.machine.code() != old_code {
             base.actions.push(CodeAction::Load(Arc::clone(base.machine.code())).into());
+            health.set_loading_code(true);
         }
         if let Some(object) = object {
             base.actions.push(Action::Worker(WorkerAction::Restore(object)));
