@@ -30,10 +30,12 @@ def ids(status: dict) -> set[str]:
     return {member["id"] for member in status["members"]}
 
 
-def start_stateful_set(pods: Pods, *names: str) -> None:
+def start_stateful_set(pods: Pods, *names: str, only_joins: bool = False) -> None:
     _, stateful_set, _ = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     command = " ".join(stateful_set["spec"]["template"]["spec"]["containers"][0]["args"])
     command = command.replace("$(DOMAIN)", pods.domain).replace("/data/", "")
+    if only_joins:
+        command = re.sub(r"--boot=\S+", f"--boot={pods.domain}:14000", command)
     for name in names:
         pods.start(name, command.replace("$(POD)", name))
     pods.wait_until_ready(*names)
@@ -77,6 +79,22 @@ def test_stateful_set_is_restarted_scaled_and_repaired_without_a_failed_call(pod
     last = pods.status()
     assert (last["cluster"], ids(last)) == (first["cluster"], ids(repaired))
     assert all(ip in pods.run("dns zone -n example.com") for ip in pods.ips.values())
+
+
+def test_stateful_set_is_restored_from_a_backup(pods: Pods) -> None:
+    names = [f"concoord-{n}" for n in range(3)]
+    start_stateful_set(pods, *names)
+    pods.run("call set [42]")
+    pods.run(f"snapshot save {names[0]}/backup")
+    for pod in names:
+        pods.delete(pod)
+    pods.machine.run("ann", "rm -r concoord-*/replica")
+    pods.start(names[0], "snapshot restore backup -p 14001 --data-dir replica")
+    pods.wait_until_ready(names[0])
+    pods.delete(names[0])
+    start_stateful_set(pods, *names, only_joins=True)
+    assert len(ids(pods.status())) == 3
+    assert pods.run("call getvalue") == "42\n"
 
 
 def test_replicas_that_advertise_ip_addresses_all_move_at_once(pods: Pods) -> None:

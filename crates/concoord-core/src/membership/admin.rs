@@ -109,7 +109,7 @@ impl OpenRequest {
                 AdminResponse::Refused(format!("{name} is no longer a member"))
             }
             AdminRequest::ForceSolo if base.consensus.is_going_solo() => {
-                AdminResponse::Waiting("the disk has to confirm the new recovery epoch".into())
+                AdminResponse::Waiting("waiting until the change is on the disk".into())
             }
             AdminRequest::ForceSolo => {
                 AdminResponse::Done(describe_forced_solo(base, base.view().recovery_epoch))
