@@ -337,7 +337,10 @@ impl Membership {
                 return base.stop(Err(FatalError::OtherCluster(address.clone())));
             }
         }
-        self.contacts.add_outsider(peer);
+        // The server must open a stream, if the peer advertises another address.
+        if self.contacts.add_outsider(peer) {
+            base.actions.push(Action::Contacts);
+        }
     }
 
     /// A peer has accepted this member. If its view is a later one, greets the addresses in it: the
