@@ -194,7 +194,8 @@ impl Membership {
                 self.record_handshake(member, base);
                 if base.phase() == Phase::Joining
                     && let Some(view_id) = view_id
-                    // A creator that can greet may still be unreachable. Stay free for another one.
+                    // A greeting does not prove that this replica can reach the creator of a
+                    // provisional cluster. So the replica stays free to join another one.
                     && (hello.purpose != Purpose::Greet || view_id.creator.is_none())
                 {
                     self.contacts.add_unchecked(member.id, *view_id);
@@ -230,6 +231,8 @@ impl Membership {
             Welcome::NotYet(_)
             | Welcome::Denied(_)
             | Welcome::Empty { .. }
+            | Welcome::AwaitsCluster
+            | Welcome::Unsupported(_)
             | Welcome::Client { .. }
             | Welcome::Removed(_) => {}
         }
@@ -287,8 +290,14 @@ impl Membership {
             Welcome::Removed(view) if !is_joining => {
                 self.handle_own_removal(&view, is_diverged, base);
             }
-            // If the replica has no other members, `-b` is wrong. Otherwise it continues: a replica
-            // of another cluster may use the address of one member, and the others need its vote.
+            Welcome::Unsupported(version) => {
+                if let Err(error) = base.config().member.versions.check(version) {
+                    base.stop(Err(error.into()));
+                }
+            }
+            // A refusal means that `-b` is wrong if this replica is joining or is the only member.
+            // Any other member continues, since its cluster needs its vote: a replica of another
+            // cluster may have taken the address of one member.
             Welcome::Refused(reason)
                 if was_greeted && base.view().members.len() == 1
                     || is_joining && self.contacts.is_bootstrap(address) =>
@@ -304,7 +313,10 @@ impl Membership {
             Welcome::NotYet(reason) | Welcome::Denied(reason) => {
                 base.note(Level::DEBUG, format!("{address}: {reason}"));
             }
-            Welcome::Removed(_) | Welcome::Client { .. } | Welcome::Empty { .. } => {}
+            Welcome::Removed(_)
+            | Welcome::Client { .. }
+            | Welcome::Empty { .. }
+            | Welcome::AwaitsCluster => {}
         }
     }
 

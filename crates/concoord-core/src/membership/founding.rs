@@ -95,12 +95,11 @@ impl Founding {
             }
             Welcome::Empty { .. } => FounderAnswer::OtherList,
             Welcome::Denied(_) => FounderAnswer::OtherKey,
-            Welcome::Peer { member, view: None, .. } if member.learner || member.witness => {
-                FounderAnswer::Waiting
-            }
-            Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Refused(_) => {
-                FounderAnswer::KnowsCluster
-            }
+            Welcome::AwaitsCluster
+            | Welcome::Unsupported(_)
+            | Welcome::Peer { .. }
+            | Welcome::Removed(_)
+            | Welcome::Refused(_) => FounderAnswer::KnowsCluster,
             Welcome::Client { .. } | Welcome::NotYet(_) => FounderAnswer::Waiting,
         };
         if own_list.contains(from) {
@@ -138,7 +137,10 @@ impl Founding {
         if joins.is_some_and(|view| view.creator.is_some()) {
             self.joining_for += base.config().tick;
             if self.joining_for >= WAIT {
-                base.restart(Vec::new(), "the creator of the new cluster has not added this replica".into());
+                base.restart(
+                    Vec::new(),
+                    "the creator of the new cluster has not added this replica".into(),
+                );
             }
         } else if self.ticks % REMINDER_TICKS == FIRST_REMINDER_TICK {
             let text = if is_empty_founder(joins, base) {
@@ -167,7 +169,9 @@ impl Founding {
                     "has another -b list or advertises another address"
                 }
                 Some(FounderAnswer::OtherKey) => "has another key",
-                Some(FounderAnswer::KnowsCluster) => "waits for an existing cluster",
+                Some(FounderAnswer::KnowsCluster) => {
+                    "belongs to an existing cluster, or waits for one"
+                }
                 Some(FounderAnswer::Waiting) => "is joining a cluster",
                 None => "does not answer",
             };

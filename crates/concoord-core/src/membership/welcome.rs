@@ -56,10 +56,11 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
     if let Some(answer) = check_founding(hello, facts.joins, base) {
         return answer;
     }
-    if let Some(Err(error)) =
-        base.joined_view().map(|view| hello.member.versions.check(view.version))
+    if let Some(view) = base.joined_view()
+        && hello.view_id.is_none_or(|theirs| theirs.cluster == view.cluster)
+        && hello.member.versions.check(view.version).is_err()
     {
-        return Welcome::Refused(error.to_string());
+        return Welcome::Unsupported(view.version);
     }
     if base.consensus.is_going_solo() {
         return Welcome::NotYet("this replica is about to continue alone".into());
@@ -106,12 +107,17 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
 /// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.
 fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Option<Welcome> {
     let config = base.config();
+    let me = &config.member;
     let ours = base.joined_view().map(View::id).or_else(|| joins.copied());
     // A view id has a creator only while its cluster is provisional.
     let must_wait = match (ours, hello.view_id) {
         (None, None) if base.phase() == Phase::Joining && is_empty_founder(joins, base) => {
-            let address = config.member.address.clone();
+            let address = me.address.clone();
             return Some(Welcome::Empty { address, founders: config.founders.clone() });
+        }
+        // A learner or a witness always waits, also for a cluster that is not founded yet.
+        (None, None) if base.phase() == Phase::Joining && !me.learner && !me.witness => {
+            return Some(Welcome::AwaitsCluster);
         }
         (None, None) => false,
         // Only founders join a provisional cluster, and only through its creator.

@@ -112,4 +112,9 @@ pub enum Welcome {
         /// Its list of founders.
         founders: Vec<Address>,
     },
+    /// For a replica without data: the answering replica has no data either, and waits to join an
+    /// existing cluster. Learners and witnesses never send this answer.
+    AwaitsCluster,
+    /// For a replica: its cluster has this version, which its release does not support.
+    Unsupported(Version),
 }

@@ -135,17 +135,13 @@ fn found_under_faults(world: &mut World) {
 
 /// Starts all nodes, and waits until they are the voters. Upgrades those that are refused.
 fn settle(world: &mut World) {
-    for round in 0..60 {
+    for _ in 0..60 {
         for node in 0..world.nodes() {
             start(world, node);
         }
         world.look_up_names();
         world.run_for(SECOND / 2);
         for node in 0..world.nodes() {
-            // A member that the others refuse keeps running, and logs the reason.
-            if round == 20 && world.is_up(node) && !world.has_served(node) {
-                world.crash(node, End::Killed);
-            }
             if !world.is_up(node) {
                 world.install(node, NEW);
             }

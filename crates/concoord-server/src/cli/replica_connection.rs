@@ -52,9 +52,14 @@ impl ReplicaConnection {
                     exit = Exit::NotReady;
                     reason
                 }
-                Ok((.., Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Empty { .. })) => {
-                    "it expects a replica, not a client".into()
-                }
+                Ok((
+                    ..,
+                    Welcome::Peer { .. }
+                    | Welcome::Removed(_)
+                    | Welcome::Empty { .. }
+                    | Welcome::AwaitsCluster
+                    | Welcome::Unsupported(_),
+                )) => "it expects a replica, not a client".into(),
                 Ok((.., Welcome::Denied(reason))) => {
                     denial = Some((address, reason));
                     continue;

@@ -48,7 +48,11 @@ impl Session {
                     self.resume(now, address, replica, leader);
                 }
             }
-            Welcome::Peer { .. } | Welcome::Removed(_) | Welcome::Empty { .. } => {
+            Welcome::Peer { .. }
+            | Welcome::Removed(_)
+            | Welcome::Empty { .. }
+            | Welcome::AwaitsCluster
+            | Welcome::Unsupported(_) => {
                 self.connection_lost(now, "it answered as if to a replica".into());
             }
             Welcome::NotYet(why) => {
