@@ -72,7 +72,7 @@ use crate::view::{Change, ReplicaId, View};
 pub(crate) const GENESIS: u64 = 1;
 
 /// Maximum bytes of uncommitted entries of a leader. Beyond it the leader proposes nothing, and
-/// calls wait. The leader has several copies of them: in its log, and in the buffer for each follower.
+/// calls wait. The leader stores each such entry in its log and in the buffer for each follower.
 const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum appends that are in flight to one follower.

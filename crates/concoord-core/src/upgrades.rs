@@ -19,9 +19,9 @@
 //! 2. Each replica prepares: it copies its hosted objects to a second worker, which migrates them
 //!    to the new code. The replica resends the result to the leader until the upgrade ends.
 //! 3. The leader proposes its decision as [`Command::EndUpgrade`]. A commit needs a successful
-//!    migration on all reachable members, including learners, and on a majority of the voters.
-//!    Witnesses count in neither condition. The leader aborts if a migration fails or times out, or
-//!    if too few voters are reachable.
+//!    migration on all reachable members, including learners that have the state, and on a majority
+//!    of the voters. Witnesses count in neither condition. The leader aborts if a migration fails
+//!    or times out, or if too few voters are reachable.
 //! 4. At a commit, the second worker replaces the first one. At an abort, the second worker is
 //!    killed. In both cases the deferred steps then run.
 //!
@@ -172,7 +172,8 @@ impl Preparation {
         let view = base.view();
         let mut awaited = None;
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
-            // Its first snapshot may need a checkpoint, which waits for the end of this upgrade.
+            // Don't wait for a learner without state. Its first snapshot may need a checkpoint, and
+            // checkpoints wait for the end of this upgrade.
             let lacks_state = *role == Role::Learner && base.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {

@@ -29,7 +29,7 @@ use crate::replica_handle::ReplicaHandle;
 use crate::snapshot_transfer::{self, SnapshotReceiver};
 use crate::task::Task;
 
-/// Pause before an address is tried again that has led to no host, or to a replica with another one.
+/// Pause before a retry if a name does not resolve, or the peer advertises another address.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Connections to and from the peers of one replica.
@@ -165,9 +165,9 @@ enum Reached {
 impl OutgoingPeers {
     /// Keeps a connection to that address. Connects again when it breaks.
     ///
-    /// A stream leads only to the address that its peer advertises. At any other address, this only
-    /// greets the peer: a second stream would replace the first one, and a name with an outdated IP
-    /// address must be resolved again.
+    /// Opens a stream only to the address that the peer advertises. At any other address (an
+    /// alias), it only greets the peer, for two reasons. A second stream would replace the first
+    /// one. And a name may resolve to an outdated IP address, so it must be resolved again.
     async fn keep_connected(self: Rc<Self>, address: Address, wanted: Purpose) {
         let mut purpose = wanted;
         let mut last_error = String::new();

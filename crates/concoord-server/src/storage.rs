@@ -40,10 +40,10 @@ use concoord_core::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use self::data_folder::{DataFolder, Identity};
+pub(crate) use self::data_folder::{is_unlocked, was_rebuilt};
 use self::discard::delete_discarded;
 use self::log_writer::{LogWriter, ToLogWriter};
 use self::recovery::FolderState;
-pub(crate) use self::data_folder::{is_unlocked, was_rebuilt};
 use self::segment_allocator::SegmentAllocator;
 use self::snapshot_writer::SnapshotWriter;
 

@@ -28,7 +28,7 @@ pub(super) struct AddressOptions {
 }
 
 impl AddressOptions {
-    /// Returns the ports that were not free, if the replica has searched for this one.
+    /// Returns the busy ports that the search for a free port skipped before it found `port`.
     pub(super) fn skipped_ports(&self, port: u16) -> impl Iterator<Item = u16> {
         let has_searched = self.port.is_none() && self.advertise.is_none() && PORTS.contains(&port);
         (*PORTS.start()..port).filter(move |_| has_searched)

@@ -251,15 +251,15 @@ fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Fail
         _ => options.key.credentials(),
     };
     let path = credentials.path();
-    // A new key can't be that of another host. But the first replica may be about to start on this
-    // one, and then shares the default file.
+    // A new key would not match the key of another host. So create the default file only if `-b`
+    // names no other host: the first replica may be about to start here, with the same file.
     let is_local = |boot: &Bootstrap| boot.entries().iter().all(|it| local_address(it).is_some());
     match (credentials, boot) {
         (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
         (_, Some(boot)) if !path.exists() && !is_local(boot) => {
             return Err(Failure::failed(format!(
                 "{} does not exist, and all replicas need the same key. Run this on a host that has \
-                 the key, or on any one if the cluster is new: `concoord key show | ssh HOST \
+                 the key, or on any host if the cluster is new: `concoord key show | ssh HOST \
                  concoord key add`",
                 path.display()
             )));
@@ -480,7 +480,8 @@ fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure>
     let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
     let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
     let folder_of = |port| state.join(format!("concoord/{port}"));
-    // Another program may have taken the port of a stopped replica. Don't start an empty one instead.
+    // Another program may have taken the port of a stopped replica. Don't start an empty replica on
+    // the next port instead.
     let has_state = |port| stored_class(&folder_of(port)).is_some();
     let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
     if !has_state(port)

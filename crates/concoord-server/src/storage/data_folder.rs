@@ -39,7 +39,7 @@ pub(crate) fn was_rebuilt(folder: &Path) -> bool {
     DataFolder::content_of(folder).is_ok_and(|content| content.last_damaged > 0)
 }
 
-/// Returns whether that folder belongs to a replica that does not run.
+/// Returns whether the folder has a lock file that no running replica has locked.
 pub(crate) fn is_unlocked(folder: &Path) -> bool {
     File::open(folder.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
 }
