@@ -100,7 +100,7 @@ class Site:
         )
 
     def launch(self, number: int, *options: str, words=("replica",)) -> None:
-        place = ["-w", "-a", self.host, "-p", str(14000 + number)]
+        place = ["--data-dir", "data", "-a", self.host, "-p", str(14000 + number)]
         with (self.folder / f"{number}.log").open("a") as log:
             self.processes[number] = self.command(number, *words, *place, *options, stderr=log)
 
@@ -330,7 +330,7 @@ def test_class_can_get_its_own_snapshot_format(site: Site) -> None:
 def test_state_with_sets_is_saved_after_an_upgrade(site: Site) -> None:
     site.form(1)
     site.upgrade(with_migration("self.seen = {1, 2}"))
-    until(lambda: not list(site.folder.glob("0/concoord-*/snapshot-1")))
+    until(lambda: not list(site.folder.glob("0/data/snapshot-1")))
 
 
 def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: Site) -> None:
@@ -399,7 +399,7 @@ def test_python_changes_one_host_after_the_other(
 
 def saved_pythons(site: Site, number: int) -> set[str]:
     """Return the version of Python in the latest snapshot of a replica, if it can be read."""
-    files = site.folder.glob(f"{number}/concoord-*/snapshot-*[0-9]")
+    files = site.folder.glob(f"{number}/data/snapshot-*[0-9]")
     latest = max(files, key=lambda file: int(file.name.removeprefix("snapshot-")))
     output, _ = site.command("dev", "snapshot", "show", "--json", str(latest)).communicate()
     return {json.loads(output)["code"]["Python"]} if output else set()
