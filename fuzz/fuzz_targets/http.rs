@@ -19,7 +19,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut answers = Vec::new();
     // The server does not answer the last request if the stream ends right after it.
     let stream = join(data.chain(repeat(0).take(1)), &mut answers);
-    RUNTIME.block_on(serve(stream, HttpClient::OtherHost, || STATUS.clone()));
+    let metrics = || "concoord_ready 1".into();
+    RUNTIME.block_on(serve(stream, HttpClient::OtherHost, || STATUS.clone(), metrics));
     let answers = str::from_utf8(&answers).unwrap();
     assert!(!answers.contains("concoord"), "{answers}");
     assert!(data != b"GET /livez HTTP/1.1\r\n\r\n" || answers.starts_with("HTTP/1.1 200"));

@@ -77,7 +77,8 @@ static INTERFACES: LazyLock<BTreeMap<String, Interface>> =
     LazyLock::new(|| read_classes(include_str!("objects/built_in.pyi")));
 
 /// Returns the interface of a built-in class; `None` if there is no such class.
-pub(crate) fn interface(class: &str) -> Option<&'static Interface> {
+#[must_use]
+pub fn interface(class: &str) -> Option<&'static Interface> {
     INTERFACES.get(class)
 }
 

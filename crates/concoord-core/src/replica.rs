@@ -38,6 +38,7 @@ use crate::error::{ExternalError, FatalError, RestoreError};
 pub use crate::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
 use crate::health::{Health, Remedy};
 use crate::membership::{Membership, Solo};
+use crate::object::Interface;
 use crate::protocol::{
     AdminRequest, Answer, ClientHello, HostedCall, PeerHello, PeerMessage, Purpose, Request,
     Status, StepProgress, Welcome,
@@ -846,6 +847,12 @@ impl Replica {
         self.base.has_serving_leader()
     }
 
+    /// Returns the term, if this replica knows its leader.
+    #[must_use]
+    pub fn leader_term(&self) -> Option<u64> {
+        self.base.consensus.leader().map(|_| self.term())
+    }
+
     /// Returns the latest known term.
     #[must_use]
     pub fn term(&self) -> u64 {
@@ -953,7 +960,28 @@ impl Replica {
             reason: text(reason),
             uptime_ms: clock.uptime_ms(),
             dns_status: String::new(),
+            latencies: Vec::new(),
         }
+    }
+
+    /// Returns the name and the length of each queue, for metrics.
+    #[must_use]
+    pub fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+        let Base { consensus, machine, .. } = &self.base;
+        let (proposals, parked) = self.requests.queued_and_parked();
+        [
+            ("proposals", proposals as u64),
+            ("uncommitted", consensus.last_index().saturating_sub(consensus.commit_index())),
+            ("unapplied", consensus.commit_index().saturating_sub(consensus.applied_index())),
+            ("worker", machine.unfinished_count() as u64),
+            ("parked", parked as u64),
+        ]
+    }
+
+    /// Returns the interface of a class. The empty name is the class of the default object.
+    #[must_use]
+    pub fn interface_of(&self, class: &str) -> Option<&Interface> {
+        self.base.machine.interface_of(class)
     }
 }
 

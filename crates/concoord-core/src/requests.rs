@@ -780,6 +780,11 @@ impl Requests {
         }
     }
 
+    /// Returns the number of commands that wait to be proposed, and that of parked calls.
+    pub(crate) fn queued_and_parked(&self) -> (usize, usize) {
+        (self.queue.len(), self.parked.len())
+    }
+
     pub(crate) fn send_to_all(&self, answer: &Answer, base: &mut Base) {
         let answers = self.connections.ids().map(|id| Action::Answer(id, answer.clone()));
         base.actions.extend(answers);

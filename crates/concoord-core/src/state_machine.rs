@@ -372,6 +372,11 @@ impl Machine {
         (self.hosted.first_key_value().map(|(number, _)| *number), self.last_number)
     }
 
+    /// Returns the number of steps that the worker has not finished.
+    pub(crate) fn unfinished_count(&self) -> usize {
+        self.hosted.len()
+    }
+
     /// Returns the approximate memory of unfinished calls.
     pub(crate) const fn unfinished_bytes(&self) -> usize {
         self.hosted_bytes

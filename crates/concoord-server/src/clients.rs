@@ -25,6 +25,7 @@ use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
 use crate::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::dns_publishers::DnsPublishers;
 use crate::inbox::Inbox;
+use crate::metrics::{Metrics, OpenCalls};
 use crate::replica_handle::ReplicaHandle;
 use crate::snapshot_transfer;
 use crate::task::Task;
@@ -50,6 +51,7 @@ pub(crate) struct Clients {
     dns: Rc<DnsPublishers>,
     keys: Rc<ReplicaKeys>,
     audit: Rc<AuditLog>,
+    metrics: Rc<Metrics>,
     connections: RefCell<HashMap<ConnectionId, Rc<ConnectedClient>>>,
     /// The id of the newest connection.
     last_id: Cell<u64>,
@@ -64,6 +66,7 @@ struct ConnectedClient {
     connection: Rc<Connection>,
     authorizer: Authorizer,
     source: Source,
+    calls: OpenCalls,
 }
 
 /// The resources that the clients with one name use.
@@ -84,6 +87,7 @@ impl Clients {
         dns: Rc<DnsPublishers>,
         keys: Rc<ReplicaKeys>,
         audit: Rc<AuditLog>,
+        metrics: Rc<Metrics>,
     ) -> Self {
         Self {
             replica,
@@ -91,6 +95,7 @@ impl Clients {
             dns,
             keys,
             audit,
+            metrics,
             connections: RefCell::default(),
             last_id: Cell::new(first_id),
             usage: RefCell::default(),
@@ -116,8 +121,12 @@ impl Clients {
 
         let id = ConnectionId(self.last_id.get() + 1);
         self.last_id.set(id.0);
-        let client =
-            Rc::new(ConnectedClient { connection: Rc::clone(&connection), authorizer, source });
+        let client = Rc::new(ConnectedClient {
+            connection: Rc::clone(&connection),
+            authorizer,
+            source,
+            calls: OpenCalls::default(),
+        });
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
         self.inbox.post(Event::Connected(id, hello.origin));
@@ -200,7 +209,7 @@ impl Clients {
         client: &Rc<ConnectedClient>,
         request: Request,
     ) -> Result<(), FrameError> {
-        let ConnectedClient { connection, authorizer, source } = &**client;
+        let ConnectedClient { connection, authorizer, source, calls } = &**client;
         let identity = authorizer.identity();
         if let Err(denial) = authorizer.check(&request) {
             let reason = denial.to_string();
@@ -239,6 +248,7 @@ impl Clients {
             Request::Call(call) if call.method.starts_with("__concoord") => {
                 self.audit_call(identity, *source, call);
             }
+            Request::Call(call) => self.metrics.call_received(call, calls),
             _ => {}
         }
         self.inbox.post(Event::Request(id, request));
@@ -306,6 +316,9 @@ impl Clients {
     pub(crate) fn answer(&self, id: ConnectionId, mut answer: Answer) {
         let connections = self.connections.borrow();
         let Some(client) = connections.get(&id) else { return };
+        if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
+            self.metrics.call_answered(sequence, &client.calls);
+        }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {
             self.complete(status);
@@ -361,9 +374,10 @@ impl Clients {
         status
     }
 
-    /// Adds the number of connections and the DNS status, which the core does not know.
+    /// Adds the fields that the core does not know: connections, DNS status and latencies.
     fn complete(&self, status: &mut Status) {
         status.connections = self.connections.borrow().len() as u64;
         status.dns_status = self.dns.status();
+        status.latencies = self.metrics.latencies();
     }
 }

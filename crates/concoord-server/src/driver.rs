@@ -36,6 +36,7 @@ use crate::endpoint::Endpoint;
 use crate::fail_point::{before_action, maybe_abort};
 use crate::inbox::Inbox;
 use crate::local_code;
+use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::process_watch::{ProcessWatch, own_process};
 use crate::replica_handle::ReplicaHandle;
@@ -218,6 +219,7 @@ struct Driver {
     local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
+    metrics: Rc<Metrics>,
     started: Instant,
     _acceptor: Task,
     _name_lookup: Option<Task>,
@@ -279,7 +281,8 @@ impl Driver {
 
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
-        let (clients, mut peers, acceptor) = endpoint.attach(&handle, &inbox)?;
+        let metrics = Rc::new(Metrics::new(handle.clone()));
+        let (clients, mut peers, acceptor) = endpoint.attach(&handle, &inbox, &metrics)?;
         peers.follow(&replica.borrow().contacts());
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
@@ -293,6 +296,7 @@ impl Driver {
             inbox,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),
+            metrics,
             started: Instant::now(),
             _acceptor: acceptor,
             _name_lookup: lookup,
@@ -400,12 +404,15 @@ impl Driver {
 
     /// Passes all pending events to the replica and collects the actions of one turn.
     fn turn(&self, events: &mut Vec<Event>, actions: &mut Vec<Action>) {
+        let start = Instant::now();
         self.inbox.take(events);
+        self.metrics.record_events(events, start);
         let mut replica = self.replica.borrow_mut();
         for event in events.drain(..) {
             replica.step(event);
         }
         replica.turn(self.started.elapsed(), wall_ms(), actions);
+        self.metrics.record_turn(start, actions, replica.leader_term());
     }
 
     /// Performs an action of the replica. Messages are only queued: they are sent at the end of the

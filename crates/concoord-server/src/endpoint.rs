@@ -13,6 +13,7 @@ use crate::dialer::Dialer;
 use crate::dns_publishers::DnsPublishers;
 use crate::inbox::Inbox;
 use crate::listener::{Acceptor, Listener};
+use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::replica_handle::ReplicaHandle;
 use crate::task::Task;
@@ -39,6 +40,7 @@ impl Endpoint {
         &self,
         replica: &ReplicaHandle,
         inbox: &Inbox,
+        metrics: &Rc<Metrics>,
     ) -> io::Result<(Rc<Clients>, Peers, Task)> {
         let Self { listener, keys, audit, dns } = self;
         let authenticator =
@@ -51,6 +53,7 @@ impl Endpoint {
             dns.clone(),
             keys.clone(),
             audit.clone(),
+            metrics.clone(),
         ));
         let source = listener.local_addr()?.ip();
         let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
@@ -61,6 +64,7 @@ impl Endpoint {
             authenticator,
             audit: audit.clone(),
             clients: clients.clone(),
+            metrics: metrics.clone(),
             peers: peers.incoming(),
         });
         Ok((clients, peers, Task::spawn(acceptor.run())))

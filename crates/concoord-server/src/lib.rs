@@ -32,6 +32,7 @@ mod journal;
 mod listener;
 mod local_code;
 pub mod logging;
+mod metrics;
 mod own_address;
 mod peers;
 mod process_watch;

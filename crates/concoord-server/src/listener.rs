@@ -29,6 +29,7 @@ use crate::access::{AuditLog, Authenticator, Denial, ReplicaKeys, Source};
 use crate::clients::Clients;
 use crate::connection::{Connection, ReadError, Reader};
 use crate::http_endpoints::{self, HttpClient};
+use crate::metrics::Metrics;
 use crate::own_address::local_address;
 use crate::peers::IncomingPeers;
 
@@ -141,6 +142,7 @@ pub(crate) struct Acceptor {
     pub(crate) authenticator: Rc<Authenticator>,
     pub(crate) audit: Rc<AuditLog>,
     pub(crate) clients: Rc<Clients>,
+    pub(crate) metrics: Rc<Metrics>,
     pub(crate) peers: Rc<IncomingPeers>,
 }
 
@@ -203,7 +205,9 @@ impl Acceptor {
                 } else {
                     HttpClient::OtherHost
                 };
-                http_endpoints::serve(stream, client, || self.clients.status()).await;
+                let status = || self.clients.status();
+                let metrics = || self.metrics.to_text(&status());
+                http_endpoints::serve(stream, client, status, metrics).await;
                 return None;
             }
             Source::Host(_) => self.keys.channel(),

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use concoord_core::call::{Access, Call};
+use concoord_core::object::Interface;
 use concoord_core::protocol::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_core::replica::Replica;
 use jiff::Timestamp;
@@ -42,6 +43,19 @@ impl ReplicaHandle {
 
     pub(crate) fn access(&self, call: &Call) -> Access {
         self.replica.borrow().access(call)
+    }
+
+    /// Calls `read` with the interface of a class, if the cluster has that class.
+    pub(crate) fn with_interface<T>(
+        &self,
+        class: &str,
+        read: impl FnOnce(&Interface) -> Option<T>,
+    ) -> Option<T> {
+        self.replica.borrow().interface_of(class).and_then(read)
+    }
+
+    pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+        self.replica.borrow().queue_lengths()
     }
 
     pub(crate) fn revoked_at(&self, client_name: &str) -> Option<Timestamp> {

@@ -234,4 +234,7 @@ pub struct Status {
     /// The state of the name server and the Route 53 publisher, for operators; empty if there is
     /// nothing to report.
     pub dns_status: String,
+    /// A histogram of the time that this replica took to answer calls: for each bucket, its upper
+    /// bound in microseconds and its number of calls. The last bound is [`u64::MAX`].
+    pub latencies: Vec<(u64, u64)>,
 }

@@ -378,6 +378,7 @@ mod tests {
             connections: 0,
             calls: 12_345,
             calls_per_second: 7,
+            latencies: Vec::new(),
             ready: true,
             reason: String::new(),
             uptime_ms: 61_000,

@@ -465,6 +465,7 @@ fn status_at(address: SocketAddr) -> Status {
         connections: 1,
         calls: 4,
         calls_per_second: 0,
+        latencies: Vec::new(),
         ready: true,
         reason: String::new(),
         dns_status: String::new(),

@@ -1,0 +1,76 @@
+//! Histograms of durations.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// The upper bounds of the buckets, in microseconds.
+pub(super) const BOUNDS_US: [u64; 18] = [
+    50,
+    100,
+    250,
+    500,
+    1_000,
+    2_500,
+    5_000,
+    10_000,
+    25_000,
+    50_000,
+    100_000,
+    250_000,
+    500_000,
+    1_000_000,
+    2_500_000,
+    5_000_000,
+    10_000_000,
+    u64::MAX,
+];
+
+#[derive(Default)]
+pub(super) struct Histogram {
+    counts: [Cell<u64>; BOUNDS_US.len()],
+    sum: Cell<Duration>,
+}
+
+impl Histogram {
+    pub(super) fn record(&self, duration: Duration) {
+        let bucket = BOUNDS_US.partition_point(|bound| Duration::from_micros(*bound) < duration);
+        if let Some(count) = self.counts.get(bucket) {
+            count.update(|count| count + 1);
+            self.sum.update(|sum| sum + duration);
+        }
+    }
+
+    /// Returns the number of durations in each bucket.
+    pub(super) fn counts(&self) -> impl Iterator<Item = u64> {
+        self.counts.iter().map(Cell::get)
+    }
+
+    pub(super) const fn sum(&self) -> Duration {
+        self.sum.get()
+    }
+}
+
+/// Measures numbered operations that end in the order of their numbers.
+#[derive(Default)]
+pub(super) struct Stopwatch {
+    running: VecDeque<(u64, Instant)>,
+    histogram: Histogram,
+}
+
+impl Stopwatch {
+    pub(super) fn start(&mut self, number: u64, now: Instant) {
+        self.running.push_back((number, now));
+    }
+
+    pub(super) fn stop_up_to(&mut self, number: u64, now: Instant) {
+        let ended = self.running.partition_point(|(running, _)| *running <= number);
+        for (_, start) in self.running.drain(..ended) {
+            self.histogram.record(now - start);
+        }
+    }
+
+    pub(super) const fn histogram(&self) -> &Histogram {
+        &self.histogram
+    }
+}

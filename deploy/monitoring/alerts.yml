@@ -1,0 +1,38 @@
+# Alert rules for Prometheus. They expect one cluster, scraped by the job `concoord`.
+groups:
+  - name: concoord
+    rules:
+      - alert: ConcoordReplicaDown
+        expr: up{job="concoord"} == 0 or concoord_ready == 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} serves no calls: see its log and /readyz"
+      - alert: ConcoordReplicaMissing
+        expr: min(concoord_voters) < 3
+        for: 5m
+        annotations:
+          summary: "The cluster has fewer than three replicas: repair or replace a host before another one fails"
+      - alert: ConcoordDiverged
+        expr: max(concoord_diverged_removals) > 0
+        annotations:
+          summary: "The object of a replica diverged: its log names the first call with another result"
+      - alert: ConcoordFrequentElections
+        expr: max(increase(concoord_leader_changes_total[15m])) > 5
+        for: 5m
+        annotations:
+          summary: "The leader changes often: check the network, the disks and the load of the hosts"
+      - alert: ConcoordSlowCalls
+        expr: histogram_quantile(0.99, sum by (class, method, le) (rate(concoord_call_duration_seconds_bucket[5m]))) > 1
+        for: 10m
+        annotations:
+          summary: "Calls of {{ $labels.class }}.{{ $labels.method }} take longer than a second"
+      - alert: ConcoordSlowDisk
+        expr: histogram_quantile(0.99, rate(concoord_disk_write_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow: give its data folder a faster one"
+      - alert: ConcoordWorkerLags
+        expr: concoord_queue_length{queue="worker"} > 1000
+        for: 5m
+        annotations:
+          summary: "The Python objects of {{ $labels.instance }} can't keep up with the calls"
