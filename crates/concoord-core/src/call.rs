@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::limits::ORIGIN_TEXT_BYTES_MAX;
 
@@ -125,6 +126,19 @@ pub struct Guard {
     pub token: u64,
 }
 
+/// Identifies a call across sessions. Of all calls with the same key and client name, only the
+/// first one runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IdempotencyKey([u8; 16]);
+
+impl IdempotencyKey {
+    /// Hashes a text that the client has chosen.
+    #[must_use]
+    pub fn new(text: &str) -> Self {
+        Self(xxh3_128(text.as_bytes()).to_le_bytes())
+    }
+}
+
 /// A call of a method of an object.
 ///
 /// `(session, sequence)` identifies it. The client may send it any number of times and through any
@@ -150,6 +164,8 @@ pub struct Call {
     pub method: String,
     /// CBOR as [`crate::value::Arguments`] encodes it; empty for a call without arguments.
     pub arguments: Bytes,
+    /// The key, if the call may be repeated in another session.
+    pub idempotency_key: Option<IdempotencyKey>,
 }
 
 impl Call {
@@ -169,6 +185,9 @@ impl Call {
 /// The kind of access that a call needs. The server compares it with the rights of the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
+    /// The call reads the interfaces, or the outcome for an idempotency key of its own client name.
+    /// It needs no right.
+    Public,
     /// The call reads or watches its object.
     Read,
     /// The call may change its object.
@@ -266,6 +285,19 @@ pub enum Refusal {
         "client {0} has used its quota of sessions: close some, or use tokens with other names"
     )]
     SessionQuota(String),
+    /// An earlier call had the same [`IdempotencyKey`]. As the reply to
+    /// [`GET_OUTCOME`](crate::protocol::GET_OUTCOME): that call has not ended.
+    #[error("the first call with this idempotency key is still in progress: repeat the request")]
+    Repeated,
+    /// An earlier call had the same key, and another object, method or arguments.
+    #[error("another call, or the same one in another session, has used this idempotency key")]
+    KeyReused,
+    /// The first call with this key has run, but its outcome is not stored.
+    #[error("the first call with this idempotency key has run, but its result is not stored")]
+    OutcomeLost,
+    /// The clients with this name have [`crate::limits::CLIENT_IDEMPOTENCY_KEYS_MAX`] keys.
+    #[error("this client has used its quota of idempotency keys: wait until some have expired")]
+    IdempotencyQuota,
 }
 
 impl Refusal {

@@ -122,6 +122,18 @@ pub const CLIENT_CALL_BYTES_MAX: usize = 4 * CONNECTION_BYTES_MAX;
 /// session with the most bytes expires.
 pub const CLIENT_REPLY_BYTES_MAX: usize = SESSION_REPLY_BYTES_MAX;
 
+/// How long the cluster remembers an idempotency key, from the first call that had it. Clients may
+/// retry for ten minutes. The rest is for a retry that is delayed on its way into the log.
+pub const IDEMPOTENCY_KEY_LIFETIME: Duration = Duration::from_secs(720);
+
+/// Maximum number of idempotency keys of all clients with the same name. The limit allows a
+/// sustained rate of 400 calls with keys per second.
+pub const CLIENT_IDEMPOTENCY_KEYS_MAX: usize = 300_000;
+
+/// Maximum bytes of stored outcomes for the idempotency keys of one client name. Beyond this limit,
+/// the cluster stores only small outcomes.
+pub const CLIENT_KEYED_BYTES_MAX: usize = 64 << 20;
+
 /// Maximum number of open calls of one session. Further calls wait in the client. So a client that
 /// does not read its replies can't fill the memory of a replica.
 pub const SESSION_CALLS_MAX: u64 = 256;

@@ -12,6 +12,7 @@
 
 mod answer_hash;
 mod directory;
+mod idempotency;
 mod native;
 mod parties;
 mod pending_upgrade;
@@ -191,6 +192,7 @@ impl Machine {
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), emit: &mut impl FnMut(Effect)) {
         self.term = term;
+        self.state.idempotency_keys.expire(self.state.clock_ms);
         self.fire_due(index, emit);
     }
 
@@ -254,7 +256,7 @@ impl Machine {
             Admission::Reply(outcome) => emit(Effect::Replied(id, outcome)),
             Admission::Running => {}
             Admission::Parked => emit(Effect::Parked(id)),
-            Admission::Run => match self.place(&call) {
+            Admission::Run => match self.place_once(&call) {
                 Err(refusal) => {
                     let outcome = Outcome::Refused(refusal);
                     self.finish(id, &outcome, emit);

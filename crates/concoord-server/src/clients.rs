@@ -269,7 +269,7 @@ impl Clients {
                 }
             }
             Access::Code => self.audit.request("code", identity, source, &call.method),
-            Access::Read | Access::Write | Access::List => {}
+            Access::Public | Access::Read | Access::Write | Access::List => {}
         }
     }
 

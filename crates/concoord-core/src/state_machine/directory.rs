@@ -11,10 +11,13 @@ use super::parties::as_dict;
 use super::watches::Taken;
 use super::{Effect, Machine, State};
 use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
+use crate::code::Code;
 use crate::limits::OBJECTS_MAX;
 use crate::object::{CREATE, INIT};
 use crate::objects;
-use crate::protocol::{GET_CODE, REMOVE, REVOKE, UPGRADE};
+use crate::protocol::{
+    DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
+};
 use crate::value::{Arguments, Exception, Value};
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
@@ -71,19 +74,6 @@ impl Directory {
     }
 }
 
-/// Starts a watch, or returns the changes after a step. If there are none, the call is parked until
-/// there are, and then returns an empty list: the client asks again.
-const WATCH: &str = "__concoordwatch__";
-
-/// Describes an object, with its holders and waiters.
-const DESCRIBE: &str = "__concoorddescribe__";
-
-/// Lists the names of objects.
-const LIST: &str = "__concoordobjects__";
-
-/// Lists objects that are held or waited for, with their holders and waiters.
-const HELD: &str = "__concoordheld__";
-
 /// Maximum names in one reply.
 const LISTED_MAX: usize = 1000;
 
@@ -95,13 +85,14 @@ pub(crate) fn is_meta(method: &str) -> bool {
 
 /// Whether this is such a method that only reads.
 pub(crate) fn is_meta_read(method: &str) -> bool {
-    [DESCRIBE, LIST, HELD, GET_CODE].contains(&method)
+    [DESCRIBE, LIST, HELD, GET_CODE, GET_INTERFACES, GET_OUTCOME].contains(&method)
 }
 
 impl Machine {
     /// Returns the kind of access that a call needs.
     pub(crate) fn access(&self, call: &Call) -> Access {
         match call.method.as_str() {
+            GET_INTERFACES | GET_OUTCOME => Access::Public,
             REVOKE => Access::Revoke,
             GET_CODE | UPGRADE => Access::Code,
             LIST | HELD => Access::List,
@@ -273,6 +264,13 @@ impl Machine {
             LIST => Ok(self.list(arguments)),
             HELD => Ok(self.held(arguments)),
             GET_CODE => Ok(self.code().to_value()),
+            GET_INTERFACES => {
+                let interfaces = self.code().interfaces.clone();
+                Ok(Code { interfaces, ..Code::default() }.to_value())
+            }
+            // `Machine::read` answers this method, so only a call in the log gets here. Such a call
+            // needs the same result on all replicas, but their stored outcomes may differ.
+            GET_OUTCOME => Err(Exception::builtin("TypeError", "this read must bypass the log")),
             _ => self.describe(object),
         }
     }

@@ -13,6 +13,7 @@ use crate::error::RestoreError;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::object::{Context, INIT, Object, ObjectEffect, Reply, Step};
 use crate::objects;
+use crate::protocol::GET_OUTCOME;
 use crate::value::{Arguments, Exception, Value};
 
 /// The built-in objects of this replica.
@@ -342,6 +343,9 @@ impl Machine {
     pub(crate) fn read(&self, call: &Call) -> Option<Outcome> {
         if !self.state.sessions.contains(call.session) {
             return Some(Outcome::Refused(Refusal::SessionExpired));
+        }
+        if call.method == GET_OUTCOME {
+            return Some(self.keyed_outcome(call));
         }
         let place = match self.place(call) {
             Ok(place) => place,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, ObjectId};
+use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
@@ -56,6 +57,7 @@ pub(crate) struct State {
     pub(crate) revocations: BTreeMap<String, u64>,
     pub(super) code: Arc<Code>,
     pub(crate) upgrade: Option<PendingUpgrade>,
+    pub(super) idempotency_keys: IdempotencyKeys,
 }
 
 impl Snapshot {
@@ -135,6 +137,7 @@ impl State {
     pub(super) fn record_reply(&mut self, call: CallId, outcome: &Outcome) {
         self.calls += 1;
         self.sessions.store_outcome(call.session, call.sequence, outcome);
+        self.idempotency_keys.store_outcome(call, outcome);
     }
 
     /// Counts a parked call, and stores its reply.
@@ -142,6 +145,7 @@ impl State {
         // The client may have received the reply already, from a replica with a faster worker.
         self.calls += 1;
         self.sessions.store_parked_outcome(call.session, call.sequence, outcome);
+        self.idempotency_keys.store_outcome(call, outcome);
     }
 
     /// Adds the outcome of a call of a built-in object to the digest. `answers` covers the hosted

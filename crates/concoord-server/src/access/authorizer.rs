@@ -103,14 +103,14 @@ impl Authorizer {
         if self.identity.client_name().is_none() {
             return Ok(());
         }
-        let right = match self.replica.access(call) {
-            Access::Read => Right::Read,
-            Access::Write => Right::Call,
-            Access::Reset => Right::Admin,
-            Access::List => return Ok(self.identity.check_list()?),
-            Access::Revoke | Access::Code => return self.check_operator(),
-        };
-        self.check_right(right, &call.object, &call.method)?;
+        match self.replica.access(call) {
+            Access::Public => {}
+            Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
+            Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
+            Access::Reset => self.check_right(Right::Admin, &call.object, &call.method)?,
+            Access::List => self.identity.check_list()?,
+            Access::Revoke | Access::Code => self.check_operator()?,
+        }
         // The outcome of a guarded call reveals whether that lock is held.
         match &call.guard {
             Some(guard) => self.check_right(Right::Read, &guard.object, "acquire"),

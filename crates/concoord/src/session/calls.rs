@@ -36,12 +36,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
+use concoord_core::call::{
+    Call, CallId, Guard, IdempotencyKey, ObjectName, Outcome, Refusal, SessionId,
+};
 use concoord_core::limits::{
     CONNECTION_BYTES_MAX, RECEIVED_MAX, SESSION_CALLS_MAX, SESSION_IDLE_REPLY_BYTES,
 };
 use concoord_core::object::CREATE;
-use concoord_core::protocol::{Request, write_frame};
+use concoord_core::protocol::{GET_OUTCOME, Request, write_frame};
 use concoord_core::view::ClusterId;
 
 use super::Ticket;
@@ -76,6 +78,7 @@ pub(crate) struct NewCall {
     pub(crate) updates_ledger: bool,
     pub(crate) method: String,
     pub(crate) arguments: Bytes,
+    pub(crate) idempotency_key: Option<IdempotencyKey>,
 }
 
 #[derive(Debug, Default)]
@@ -318,12 +321,14 @@ impl Calls {
         }
         self.sent_bytes += new_call.arguments.len();
 
-        // Calls that take an item from a built-in queue are released without the caller's help.
+        // A cancelled call releases the item that it took from a built-in queue. A call with an
+        // idempotency key releases nothing, since a retry returns the same item.
         let mut object = new_call.object;
         let class = if object.class.is_empty() { default_class } else { &object.class };
         let release_on_cancel = new_call
             .release_on_cancel
-            .or_else(|| ReleaseOnCancel::of_taking(class, &new_call.method));
+            .or_else(|| ReleaseOnCancel::of_taking(class, &new_call.method))
+            .filter(|_| new_call.idempotency_key.is_none());
         if object.class == default_class {
             // An empty class means that of the cluster's default object.
             object.class.clear();
@@ -331,7 +336,11 @@ impl Calls {
 
         // `acked` covers only earlier calls, so this call is the upper bound.
         let acked = self.sent.first_key_value().map_or(number, |(first, _)| *first);
-        let received = self.take_unacknowledged(acked);
+        let received = if new_call.method == GET_OUTCOME {
+            Vec::new()
+        } else {
+            self.take_unacknowledged(acked)
+        };
         let sent = SentCall {
             ticket,
             runs_if_abandoned: new_call.runs_if_abandoned,
@@ -348,6 +357,7 @@ impl Calls {
                 object,
                 method: new_call.method,
                 arguments: new_call.arguments,
+                idempotency_key: new_call.idempotency_key,
             }),
             cancelled: false,
             repeated: false,

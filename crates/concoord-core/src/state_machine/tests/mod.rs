@@ -1,5 +1,7 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
+mod keyed_calls;
+
 use std::time::Duration;
 
 use super::*;
@@ -10,7 +12,7 @@ use crate::limits::OBJECTS_MAX;
 use crate::object::Method;
 use crate::objects::counter::Counter;
 use crate::objects::{self};
-use crate::protocol::UPGRADE;
+use crate::protocol::{GET_OUTCOME, UPGRADE};
 use crate::value::{Arguments, Value};
 use crate::view::{Cause, ClusterId, ForkPoint, Member};
 

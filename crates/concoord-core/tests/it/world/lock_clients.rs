@@ -380,6 +380,7 @@ impl World {
             received: std::mem::take(&mut this.received),
             thread: 1,
             guard: guard.map(|token| Box::new(Guard { object: lock(), token })),
+            idempotency_key: None,
             object,
             method: method.into(),
             arguments: Arguments { positional, keyword: vec![] }.encode().unwrap(),
