@@ -20,6 +20,8 @@ pub const KEY_FILE_VARIABLE: &str = "CONCOORD_KEY_FILE";
 pub enum Credentials {
     /// In a file that the user has named.
     Named(PathBuf),
+    /// In memory: a token that a gateway has received.
+    Received(Token),
     /// In the default file of the user, or of the one who called sudo.
     #[default]
     Default,
@@ -37,7 +39,7 @@ impl Credentials {
         }
     }
 
-    /// Returns the path of the file.
+    /// Returns the path of the file. It is empty for a received token.
     ///
     /// The default file is `concoord/keys` below `XDG_CONFIG_HOME` or `~/.config`. If the user can't
     /// create that file, it is `/var/tmp/concoord-UID/keys`.
@@ -45,6 +47,7 @@ impl Credentials {
     pub fn path(&self) -> PathBuf {
         match self {
             Self::Named(path) => path.clone(),
+            Self::Received(_) => PathBuf::new(),
             Self::Default => {
                 default_path(env::var_os("XDG_CONFIG_HOME").map(PathBuf::from), &User::current())
             }
@@ -56,7 +59,10 @@ impl Credentials {
     /// # Errors
     /// If the file can't be read, contains neither, or is not private.
     pub fn token(&self) -> Result<Token, KeyFileError> {
-        read_token(&self.path())
+        match self {
+            Self::Received(token) => Ok(token.clone()),
+            Self::Named(_) | Self::Default => read_token(&self.path()),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
-use concoord_auth::{Credentials, contains_secret};
+use concoord_auth::{Credentials, Token, contains_secret};
 use concoord_core::address::Address;
 
 use crate::Error;
@@ -103,6 +103,24 @@ impl Bootstrap {
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// Returns a bootstrap with the same addresses, which uses this token instead of a file.
+    #[must_use]
+    pub fn with_token(&self, token: Token) -> Self {
+        Self { credentials: Credentials::Received(token), ..self.clone() }
+    }
+
+    /// Returns a bootstrap with the same options, and only this address.
+    #[must_use]
+    pub fn with_address(&self, address: &Address) -> Self {
+        let endpoint = match address {
+            Address::Ip(address) => Endpoint::Address(*address),
+            Address::Name(host, port) => {
+                Endpoint::Name { host: (**host).into(), port: Some(*port) }
+            }
+        };
+        Self { endpoints: vec![endpoint], ..self.clone() }
     }
 
     /// Returns whether the bootstrap contains domain names.

@@ -73,7 +73,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_core::call::{Outcome, SessionId, SessionPassword};
+use concoord_core::call::{Origin, Outcome, SessionId, SessionPassword};
 use concoord_core::limits::SESSION_TIMEOUT;
 use concoord_core::object::Interface;
 use concoord_core::protocol::{Request, Status, write_frame};
@@ -155,6 +155,8 @@ pub(crate) type Done = (Ticket, Result<Reply, Error>);
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     class: Option<String>,
+    /// The program that this client acts for; `None` for this process.
+    origin: Option<Origin>,
     cluster: Option<ClusterId>,
     id: Option<SessionId>,
     /// Proves to the next replica that this client has opened the session.
@@ -201,6 +203,12 @@ impl Session {
     #[must_use]
     pub(crate) fn with_ledger(self, ledger: Ledger) -> Self {
         Self { ledger: Arc::new(Mutex::new(ledger)), ..self }
+    }
+
+    /// Reports another program than this process to the cluster.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn set_origin(&mut self, origin: Origin) {
+        self.origin = Some(origin.bounded());
     }
 
     /// Returns the ledger, for readers outside the session.

@@ -20,6 +20,8 @@ use ::tokio::time::{Instant, sleep, timeout};
 use bytes::BytesMut;
 use concoord_auth::{Channel, Credentials};
 use concoord_core::address::Address;
+use concoord_core::call::{IdempotencyKey, Origin, Refusal};
+use concoord_core::protocol::GET_OUTCOME;
 
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;
@@ -38,6 +40,9 @@ const READ_BYTES: usize = 16 << 10;
 
 /// How long [`Client::close`] tries to end the session at the cluster.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How often [`Client::call_once`] asks whether the first call with its key has ended.
+const OUTCOME_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An asynchronous client of a replicated object. Its clones share one session.
 ///
@@ -81,9 +86,31 @@ impl Client {
     /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Denied`].
     pub async fn connect(bootstrap: &str, options: Options) -> Result<Self, Error> {
         let bootstrap = bootstrap.parse::<Bootstrap>()?;
+        let session = Session::new(bootstrap.clone(), options.class.clone());
+        Self::start(session, bootstrap, options).await
+    }
+
+    /// Connects on behalf of another program. Lists of lock holders show its `origin`.
+    ///
+    /// # Errors
+    /// As for [`Client::connect`].
+    pub async fn connect_for(
+        origin: Origin,
+        bootstrap: Bootstrap,
+        options: Options,
+    ) -> Result<Self, Error> {
+        let mut session = Session::new(bootstrap.clone(), options.class.clone());
+        session.set_origin(origin);
+        Self::start(session, bootstrap, options).await
+    }
+
+    async fn start(
+        session: Session,
+        bootstrap: Bootstrap,
+        options: Options,
+    ) -> Result<Self, Error> {
         let (commands_tx, commands_rx) = mpsc::unbounded_channel();
         let (names_tx, names_rx) = mpsc::unbounded_channel();
-        let session = Session::new(bootstrap.clone(), options.class.clone());
         let clock_start = Instant::now();
         let ledger_handle =
             LedgerHandle::new(Arc::clone(session.shared_ledger()), clock_start.into_std());
@@ -133,10 +160,42 @@ impl Client {
     ) -> Result<Value, Error> {
         // Objects see all tasks as one caller.
         let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
-        let reply = self
-            .wait_for(|ticket, reply_tx| Command::Call(ticket, new_call, reply_tx), timeout)
-            .await?;
-        reply::value(reply)
+        self.send(new_call, timeout).await
+    }
+
+    /// Calls a method at most once for each idempotency key.
+    ///
+    /// If a client with the same name has used `key` within the last ten minutes, this waits for
+    /// that first call and returns its outcome. Read-only methods ignore the key.
+    ///
+    /// # Errors
+    /// See [`Error`]. [`Refusal::Repeated`] if the first call has not ended within `timeout`.
+    pub async fn call_once(
+        &self,
+        key: &str,
+        call_options: &CallOptions,
+        method: &str,
+        arguments: &Arguments,
+        timeout: Duration,
+    ) -> Result<Value, Error> {
+        const REPEATED: Result<Value, Error> = Err(Error::Refusal(Refusal::Repeated));
+        let start = Instant::now();
+        let idempotency_key = Some(IdempotencyKey::new(key));
+        let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
+        let mut outcome = self.send(NewCall { idempotency_key, ..new_call }, timeout).await;
+        let read = NewCall { idempotency_key, method: GET_OUTCOME.into(), ..NewCall::default() };
+        while outcome == REPEATED && start.elapsed() < timeout {
+            outcome = self.send(read.clone(), timeout).await;
+            if outcome == REPEATED {
+                sleep(OUTCOME_INTERVAL).await;
+            }
+        }
+        outcome
+    }
+
+    async fn send(&self, new_call: NewCall, timeout: Duration) -> Result<Value, Error> {
+        let make = |ticket, reply_tx| Command::Call(ticket, new_call, reply_tx);
+        reply::value(self.wait_for(make, timeout).await?)
     }
 
     /// Returns the methods of the object.
@@ -233,6 +292,17 @@ impl Drop for PendingRequest<'_> {
             drop(self.send(Command::Abandon(self.ticket, reply)));
         }
     }
+}
+
+/// Returns the status of the replica at the address of `bootstrap`, as [`crate::status_of`] does.
+///
+/// # Errors
+/// As for [`Client::connect`].
+pub async fn status_of(bootstrap: Bootstrap, timeout: Duration) -> Result<Status, Error> {
+    let mut session = Session::new(bootstrap.clone(), None);
+    session.set_bootstrap_only();
+    let options = Options { timeout, ..Options::default() };
+    Client::start(session, bootstrap, options).await?.status().await
 }
 
 /// Looks up all names at the same time, and returns all addresses, as [`Bootstrap::look_up`] does.

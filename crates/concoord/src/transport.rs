@@ -50,7 +50,9 @@ pub(crate) fn connect_on_same_host(
 ) -> io::Result<(TcpStream, Channel)> {
     let (stream, replica_uid) = open_unix_socket(address)?;
     let token = match credentials {
-        Credentials::Named(_) => Some(credentials.token().map_err(io::Error::other)?),
+        Credentials::Named(_) | Credentials::Received(_) => {
+            Some(credentials.token().map_err(io::Error::other)?)
+        }
         Credentials::Default if replica_uid == geteuid() || geteuid().is_root() => None,
         Credentials::Default => credentials.token().ok(),
     };
@@ -98,6 +100,7 @@ pub(crate) fn tls_channel(credentials: &Credentials) -> io::Result<Channel> {
 #[must_use]
 pub fn describe_denial(reason: &io::Error, credentials: &Credentials) -> String {
     let used = match credentials.token() {
+        Ok(_) if matches!(credentials, Credentials::Received(_)) => return reason.to_string(),
         Ok(token) => {
             format!(
                 "The client has connected as `{}`, with the file {}",

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord::{Arguments, Options as ClientOptions};
+use concoord_gateway::json::arguments;
 use hdrhistogram::Histogram;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
@@ -23,7 +24,6 @@ use tokio::time::timeout;
 
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
-use super::json::arguments;
 use super::output::{fields, note, say_result};
 use super::{runtime, seconds};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use concoord::{Client, Error, Options as ClientOptions};
+use concoord_gateway::json::{arguments, exception_to_json, to_json};
 use serde_json::json;
 
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
-use super::json::{arguments, exception_to_json, to_json};
 use super::locks::full_class;
 use super::output::{say, say_json};
 use super::seconds;

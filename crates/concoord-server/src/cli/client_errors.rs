@@ -2,9 +2,9 @@
 
 use concoord::Error;
 use concoord_core::value::{Exception, Value};
+use concoord_gateway::json::to_json;
 
 use super::exit::{Exit, Failure};
-use super::json::to_json;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {

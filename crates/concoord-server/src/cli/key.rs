@@ -224,11 +224,13 @@ fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
 fn named_key_file(cluster: &ClusterOptions) -> Result<PathBuf, Failure> {
     match cluster.credentials()? {
         Credentials::Named(path) => Ok(path),
-        default @ Credentials::Default => Err(Failure::usage(format!(
-            "this command breaks other clusters that use the same key file. If there are none, \
+        default @ (Credentials::Default | Credentials::Received(_)) => {
+            Err(Failure::usage(format!(
+                "this command breaks other clusters that use the same key file. If there are none, \
              confirm that with --key {}",
-            default.path().display()
-        ))),
+                default.path().display()
+            )))
+        }
     }
 }
 

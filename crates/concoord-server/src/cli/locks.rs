@@ -4,11 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use concoord::{Client, Options as ClientOptions, Value};
 use concoord_core::objects;
+use concoord_core::protocol::HELD;
+use concoord_gateway::json::to_json;
 use serde_json::Value as Json;
 
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
-use super::json::to_json;
 use super::objects::{call_for_all, text};
 use super::output::{harmless, say_result, table};
 use super::seconds;
@@ -102,7 +103,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let after = |last: Option<&Value>| {
         last.and_then(|last| field(last, "id")).cloned().into_iter().collect()
     };
-    let all = call_for_all(&client, "__concoordheld__", after, timeout)?;
+    let all = call_for_all(&client, HELD, after, timeout)?;
     let mut table_rows = vec![head(&["CLASS", "NAME"])];
     for object in &all {
         let class = field(object, "class").map_or_else(String::new, text);

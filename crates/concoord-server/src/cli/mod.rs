@@ -14,7 +14,7 @@ mod descendants;
 mod dns;
 mod exit;
 mod force_solo;
-mod json;
+mod gateway;
 mod key;
 mod lock;
 mod locks;
@@ -80,6 +80,8 @@ enum Command {
     Members(members::Options),
     /// Continue a cluster with one replica if the others will never return
     ForceSolo(force_solo::Options),
+    /// Serve a cluster over HTTP and JSON, with a console for the browser
+    Gateway(gateway::Options),
     /// Call a method of the object
     Call(call::Options),
     /// List, show or remove the objects of a cluster

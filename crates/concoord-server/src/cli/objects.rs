@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
+use concoord_core::protocol::{DESCRIBE, LIST};
+use concoord_gateway::json::to_json;
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
-use super::json::to_json;
 use super::locks::{self, full_class};
 use super::output::{harmless, say_result, table};
 use super::seconds;
@@ -104,7 +105,7 @@ pub(super) fn call_for_all(
 
 fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
     let after = |last: Option<&Value>| vec![class.into(), last.cloned().unwrap_or(Value::None)];
-    let all = call_for_all(client, "__concoordobjects__", after, options.timeout)?;
+    let all = call_for_all(client, LIST, after, options.timeout)?;
     let mut objects = Vec::new();
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     for object in &all {
@@ -118,7 +119,7 @@ fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> 
 }
 
 fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
-    let description = call(client, object, "__concoorddescribe__", vec![], options.timeout)?;
+    let description = call(client, object, DESCRIBE, vec![], options.timeout)?;
     // Holders and waiters get a table of their own.
     let parties = locks::rows(&description, &[]);
     let Value::Map(description) = description else { return Err(unexpected_answer()) };

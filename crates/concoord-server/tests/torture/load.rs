@@ -12,6 +12,8 @@ use concoord::{Arguments, Client, Error, Options, Value};
 use concoord_test::history::{Answer, Call, Operation};
 use concoord_test::{Random, until};
 
+use crate::gateways;
+
 /// The number of concurrent clients.
 const CLIENTS: usize = 6;
 
@@ -36,11 +38,20 @@ pub(crate) enum Kind {
     Lock,
     /// Locks, and writes under their fencing tokens: see [`crate::lock_load`].
     Holders,
+    /// As `FetchAdd`, over HTTP: see [`crate::gateways`].
+    Gateway,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Register, Self::Counter, Self::FetchAdd, Self::Queue, Self::Lock, Self::Holders];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Register,
+        Self::Counter,
+        Self::FetchAdd,
+        Self::Queue,
+        Self::Lock,
+        Self::Holders,
+        Self::Gateway,
+    ];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -50,6 +61,7 @@ impl Kind {
             Self::Queue => "queue",
             Self::Lock => "lock",
             Self::Holders => "holders",
+            Self::Gateway => "gateway",
         }
     }
 
@@ -58,7 +70,7 @@ impl Kind {
         match self {
             Self::Register => "objects.Register",
             Self::Counter => concoord::proxy::Counter::CLASS,
-            Self::FetchAdd => "objects.FetchAdd",
+            Self::FetchAdd | Self::Gateway => "objects.FetchAdd",
             Self::Queue => "objects.Queue",
             Self::Lock => "objects.Lock",
             Self::Holders => "concoord.object.lock.Lock",
@@ -70,7 +82,7 @@ impl Kind {
     /// built-in counter has a single key.
     const fn calls_per_key(self) -> u64 {
         match self {
-            Self::Register | Self::FetchAdd | Self::Lock => 100,
+            Self::Register | Self::FetchAdd | Self::Lock | Self::Gateway => 100,
             Self::Queue => 40,
             Self::Counter | Self::Holders => u64::MAX,
         }
@@ -80,7 +92,7 @@ impl Kind {
     const fn last(self) -> Call {
         match self {
             Self::Register | Self::Counter | Self::Holders => Call::Read,
-            Self::FetchAdd => Call::Add(0),
+            Self::FetchAdd | Self::Gateway => Call::Add(0),
             Self::Queue => Call::Dequeue,
             Self::Lock => Call::Acquire(-1),
         }
@@ -100,7 +112,7 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
     let method = match kind {
         Kind::Register => "write",
         Kind::Counter => "increment",
-        Kind::FetchAdd => "add",
+        Kind::FetchAdd | Kind::Gateway => "add",
         Kind::Queue => "enqueue",
         Kind::Lock => "acquire",
         Kind::Holders => "release",
@@ -141,6 +153,9 @@ impl Load {
         file: PathBuf,
         may_fail: bool,
     ) -> Self {
+        if kind == Kind::Gateway {
+            gateways::start(bootstrap.clone());
+        }
         let shared = Arc::new(Shared {
             may_fail,
             kind,
@@ -297,7 +312,7 @@ impl<'a> Caller<'a> {
             (Kind::Register, 1) => Call::Write(self.number),
             (Kind::Register, _) => Call::Swap { old: self.seen_under(key), new: self.number },
             (Kind::Counter, _) => Call::Increment,
-            (Kind::FetchAdd, by) => Call::Add(by.cast_signed()),
+            (Kind::FetchAdd | Kind::Gateway, by) => Call::Add(by.cast_signed()),
             (Kind::Queue, _) if self.random.below(5) < 2 => Call::Enqueue(self.number),
             (Kind::Queue, _) => Call::Dequeue,
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
@@ -357,6 +372,9 @@ impl<'a> Caller<'a> {
     }
 
     fn send(&mut self, key: i64, call: Call) -> Result<Value, Error> {
+        if let (Kind::Gateway, Call::Add(by)) = (self.shared.kind, call) {
+            return gateways::add(key, by, &mut self.random).map_err(Error::Refused);
+        }
         let client = if let Some(client) = &self.client {
             client
         } else {

@@ -22,6 +22,7 @@
 mod cluster;
 mod faults;
 mod faulty_disk;
+mod gateways;
 mod load;
 mod lock_load;
 mod network;

@@ -216,7 +216,7 @@ impl Session {
             class: self.class.clone(),
             session: self.cluster.zip(self.id),
             password: self.password,
-            origin: origin::here(),
+            origin: self.origin.clone().unwrap_or_else(origin::here),
             versions: Versions::SUPPORTED,
         };
         write_frame(&Hello::Client(hello), &mut self.output);

@@ -18,12 +18,23 @@ const KINDS: [(&str, InstanceKind); 4] = [
     ("valueenum", InstanceKind::ValueEnum),
 ];
 
+/// Maximum digits of a decimal integer, as in Python. Converting them takes quadratic time, so
+/// larger integers are hexadecimal.
+const DIGITS_MAX: usize = 4300;
+
+/// Maximum number of keys and values in arguments. Parsing takes 200 bytes for each.
+const VALUES_MAX: usize = 250_000;
+
 /// Converts a value to JSON.
-pub(crate) fn to_json(value: &Value) -> Json {
+#[must_use]
+pub fn to_json(value: &Value) -> Json {
     match value {
         Value::None => Json::Null,
         Value::Bool(value) => json!(value),
         Value::Int(value) => json!(value),
+        Value::BigInt(value) if value.bits() > 3 * DIGITS_MAX as u64 => {
+            json!({ "$int": format!("{value:#x}") })
+        }
         Value::BigInt(value) => json!({ "$int": value.to_string() }),
         Value::Float(value) if value.is_finite() => json!(value),
         Value::Float(value) => json!({ "$float": value.to_string() }),
@@ -64,7 +75,8 @@ fn instance_to_json(instance: &Instance) -> Json {
 }
 
 /// Converts an exception to JSON, without the key `$exception`.
-pub(crate) fn exception_to_json(exception: &Exception) -> Json {
+#[must_use]
+pub fn exception_to_json(exception: &Exception) -> Json {
     let details = exception.details.as_deref().cloned().unwrap_or_default();
     json!({
         "module": exception.module,
@@ -77,7 +89,11 @@ pub(crate) fn exception_to_json(exception: &Exception) -> Json {
 }
 
 /// Parses the arguments of a call: an array for positional ones, an object for named ones.
-pub(crate) fn arguments(text: &str) -> Result<Arguments, String> {
+///
+/// # Errors
+/// For any other text. The message says what to write.
+pub fn arguments(text: &str) -> Result<Arguments, String> {
+    count_values(text)?;
     let json: Json = serde_json::from_str(text).map_err(|error| {
         format!("the arguments are not valid JSON ({error}): write an array such as '[1, \"a\"]'")
     })?;
@@ -96,8 +112,35 @@ pub(crate) fn arguments(text: &str) -> Result<Arguments, String> {
     }
 }
 
+/// Returns an upper bound of the keys and values in a JSON text, without parsing it.
+///
+/// # Errors
+/// If there are too many, or if the parser would round an integer.
+pub(crate) fn count_values(text: &str) -> Result<usize, String> {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let parts = text.split(|character| {
+        is_in_string ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        !is_in_string && matches!(character, ',' | ':' | '[' | '{')
+    });
+    let mut count = 0;
+    for part in parts {
+        let part = part.trim_matches([']', '}', ' ', '\t', '\r', '\n']);
+        let digits = part.trim_start_matches('-');
+        let is_integer = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        if is_integer && part.parse::<i64>().is_err() && part.parse::<u64>().is_err() {
+            return Err(r#"write an integer beyond 64 bits as {"$int": "123"}"#.into());
+        }
+        count += 1;
+    }
+    if count > VALUES_MAX {
+        return Err(format!("the arguments have more than {VALUES_MAX} keys and values"));
+    }
+    Ok(count)
+}
+
 /// Converts JSON to a value.
-pub(crate) fn from_json(json: &Json) -> Result<Value, String> {
+fn from_json(json: &Json) -> Result<Value, String> {
     Ok(match json {
         Json::Null => Value::None,
         Json::Bool(value) => Value::Bool(*value),
@@ -139,7 +182,7 @@ fn special(kind: &str, json: &Json) -> Result<Value, String> {
     let text = || json.as_str().map(str::to_owned).ok_or_else(wrong);
     let items = || values(json.as_array().ok_or_else(wrong)?);
     Ok(match kind {
-        "int" => Value::from(BigInt::from_str(&text()?).map_err(|_| wrong())?),
+        "int" => Value::from(integer(&text()?)?),
         "float" => Value::Float(text()?.parse().map_err(|_| wrong())?),
         "bytes" => Value::Bytes(hex::decode(text()?).map_err(|_| wrong())?),
         "tuple" => Value::Tuple(items()?),
@@ -168,6 +211,17 @@ fn special(kind: &str, json: &Json) -> Result<Value, String> {
         "instance" => Value::Instance(Box::new(instance(json).ok_or_else(wrong)?)),
         other => return Err(format!("${other} is not a kind of value")),
     })
+}
+
+fn integer(text: &str) -> Result<BigInt, String> {
+    let parsed = match text.split_once("0x") {
+        Some((sign @ ("" | "-"), digits)) => {
+            BigInt::parse_bytes([sign, digits].concat().as_bytes(), 16)
+        }
+        _ if text.len() <= DIGITS_MAX => BigInt::from_str(text).ok(),
+        _ => None,
+    };
+    parsed.ok_or_else(|| format!("an $int has up to {DIGITS_MAX} digits, or is hexadecimal: 0x1f"))
 }
 
 fn exception(json: &Json) -> Option<Exception> {
@@ -273,6 +327,7 @@ mod tests {
             Value::Int(-7),
             Value::from(BigInt::from(u64::MAX)),
             Value::from(-(BigInt::from(1_u8) << 80_u8)),
+            Value::from(-(BigInt::from(1_u8) << 80_000_u32)),
             Value::Float(1.5),
             Value::Float(2.0),
             Value::Float(f64::NEG_INFINITY),
@@ -336,6 +391,16 @@ mod tests {
             "the arguments must be an array or an object: write '[5]'"
         );
         assert!(arguments("[").unwrap_err().starts_with("the arguments are not valid JSON"));
+    }
+
+    #[test]
+    fn arguments_that_would_be_rounded_or_expensive_are_refused() {
+        let digits = "9".repeat(DIGITS_MAX + 1);
+        let many = "0,".repeat(VALUES_MAX);
+        assert!(arguments(&format!(r#"["\\", "\"{many}", "{digits}", 1e23]"#)).is_ok());
+        for text in [format!("{many}0"), format!(r#"{{"$int": "{digits}"}}"#), "9".repeat(23)] {
+            assert!(arguments(&format!(r#"["\\", {text}]"#)).is_err());
+        }
     }
 
     #[test]

@@ -1,0 +1,179 @@
+//! Accepts connections, with or without TLS, and limits them.
+
+use std::cell::OnceCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::{interval, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use crate::GatewayConfig;
+use crate::budget::Budget;
+use crate::problem::Problem;
+use crate::routes::Gateway;
+
+/// Maximum number of connections that have shown no valid token. Beyond it the oldest is closed.
+const STRANGERS_MAX: usize = 512;
+
+/// Maximum bytes of the head of a request.
+const HEAD_BYTES_MAX: usize = 32 << 10;
+
+/// How long the TLS handshake and the head of a request may take, and a connection may be idle.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
+const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often expired sessions and idle clients are closed. Also the pause after a failed `accept`.
+const TICK: Duration = Duration::from_millis(250);
+
+/// A certificate chain with its private key.
+pub struct Certificate(TlsAcceptor);
+
+/// Why a certificate can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    /// A file can't be read, or is not in the PEM format.
+    #[error("{}: {}", .0.display(), .1)]
+    File(PathBuf, pem::Error),
+    /// The key does not belong to the certificate, or is of an unknown kind.
+    #[error("the certificate or its key can't be used: {0}")]
+    Invalid(#[from] rustls::Error),
+}
+
+impl Certificate {
+    /// Reads two PEM files.
+    ///
+    /// # Errors
+    /// See [`CertificateError`].
+    pub fn load(chain: &Path, key: &Path) -> Result<Self, CertificateError> {
+        let chain = CertificateDer::pem_file_iter(chain)
+            .and_then(Iterator::collect)
+            .map_err(|error| CertificateError::File(chain.into(), error))?;
+        let key = PrivateKeyDer::from_pem_file(key)
+            .map_err(|error| CertificateError::File(key.into(), error))?;
+        let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)?;
+        Ok(Self(Arc::new(config).into()))
+    }
+}
+
+/// The other end of a connection.
+pub(crate) struct HttpPeer {
+    pub(crate) ip: IpAddr,
+    /// Counts the connection towards the budget of its first valid token.
+    permit: OnceCell<OwnedSemaphorePermit>,
+}
+
+impl HttpPeer {
+    /// The connection has shown the token with this budget.
+    pub(crate) fn admit(&self, budget: &Budget) -> Result<(), Problem> {
+        if self.permit.get().is_none() {
+            drop(self.permit.set(budget.charge_connection()?));
+        }
+        Ok(())
+    }
+}
+
+/// Serves connections until the future is dropped. It needs a [`tokio::runtime::LocalRuntime`].
+pub async fn serve(listener: TcpListener, mut config: GatewayConfig) -> Infallible {
+    let tls = config.certificate.take().map(|certificate| certificate.0);
+    let gateway = Rc::new(Gateway::new(config));
+    let mut strangers = VecDeque::<(Weak<HttpPeer>, AbortHandle)>::new();
+    let mut ticks = interval(TICK);
+    loop {
+        let accepted = tokio::select! {
+            _ = ticks.tick() => {
+                gateway.tick();
+                continue;
+            }
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!("can't accept a connection: {error}");
+                sleep(TICK).await;
+                continue;
+            }
+        };
+        strangers.retain(|(peer, _)| peer.upgrade().is_some_and(|it| it.permit.get().is_none()));
+        if strangers.len() >= STRANGERS_MAX
+            && let Some((_, oldest)) = strangers.pop_front()
+        {
+            oldest.abort();
+        }
+        let peer = Rc::new(HttpPeer { ip: address.ip(), permit: OnceCell::new() });
+        let stranger = Rc::downgrade(&peer);
+        let served = serve_socket(Rc::clone(&gateway), stream, peer, tls.clone());
+        let task = spawn_local(async move {
+            if let Err(error) = served.await {
+                tracing::debug!("the connection of {address} ended: {error}");
+            }
+        });
+        strangers.push_back((stranger, task.abort_handle()));
+    }
+}
+
+/// Serves one connection, for the fuzz target.
+#[doc(hidden)]
+pub async fn serve_stream(stream: impl AsyncRead + AsyncWrite + Unpin, config: GatewayConfig) {
+    let peer = HttpPeer { ip: [127, 0, 0, 1].into(), permit: OnceCell::new() };
+    drop(serve_http(Rc::new(Gateway::new(config)), stream, Rc::new(peer)).await);
+}
+
+async fn serve_socket(
+    gateway: Rc<Gateway>,
+    stream: TcpStream,
+    peer: Rc<HttpPeer>,
+    tls: Option<TlsAcceptor>,
+) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(DEAD_TIMEOUT / 3).with_interval(DEAD_TIMEOUT / 3);
+    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_TIMEOUT))?;
+    match tls {
+        Some(tls) => {
+            let stream = timeout(HEAD_TIMEOUT, tls.accept(stream)).await??;
+            serve_http(gateway, stream, peer).await
+        }
+        None => serve_http(gateway, stream, peer).await,
+    }
+}
+
+/// Answers requests. If the client disconnects, the future of its open request is dropped.
+async fn serve_http(
+    gateway: Rc<Gateway>,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Rc<HttpPeer>,
+) -> io::Result<()> {
+    let service =
+        service_fn(|request| async { Ok::<_, Infallible>(gateway.answer(request, &peer).await) });
+    http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+        .map_err(io::Error::other)
+}

@@ -1,0 +1,73 @@
+//! The gateway: a client of a cluster that serves HTTP and JSON, and the console.
+//!
+//! ```text
+//! connection ─▶ site ─▶ routes ─▶ tokens ─▶ calls, watch, overview, openapi ─▶ replicas
+//!                │        │          └─▶ sessions
+//!                │        └─▶ the files of the console
+//!                └─ refuses foreign hosts and cross-site requests
+//! ```
+//!
+//! The gateway has no key and no rights of its own. Each request carries a token, and the gateway
+//! connects to the replicas with that token. So the replicas check rights, quotas and revocations
+//! as they do for any client.
+//!
+//! Idempotency keys are part of the replicated state, so a request may be repeated at any gateway.
+//! Only sessions belong to one gateway.
+//! `docs/guide/http.md` describes the API.
+
+mod budget;
+mod calls;
+mod connections;
+pub mod json;
+mod openapi;
+mod overview;
+mod problem;
+mod reply;
+mod request;
+mod routes;
+mod sessions;
+mod site;
+mod tokens;
+mod watch;
+
+use std::time::Duration;
+
+use concoord::Bootstrap;
+use concoord_auth::Token;
+use concoord_core::address::Address;
+
+pub use self::connections::{Certificate, CertificateError, serve, serve_stream};
+
+/// The configuration of a gateway.
+pub struct GatewayConfig {
+    /// The addresses of the replicas. Its key file is not used.
+    pub bootstrap: Bootstrap,
+    /// With a certificate, the gateway serves HTTPS.
+    pub certificate: Option<Certificate>,
+    /// The names that the `Host` header may contain, besides IP addresses and `localhost`.
+    pub hosts: Vec<String>,
+    /// How long a call may take. Waiting at its object, as for a lock, does not count.
+    pub timeout: Duration,
+    /// Only for `concoord dev`.
+    pub faults: Option<FaultInjection>,
+}
+
+/// Lets the console kill and pause replicas.
+pub struct FaultInjection {
+    /// The only token that may do so.
+    pub token: Token,
+    /// Causes a fault.
+    pub inject: InjectFault,
+}
+
+/// Causes a fault of the replica at an address. Returns false if no replica runs there.
+pub type InjectFault = Box<dyn Fn(&Address, ReplicaFault) -> bool>;
+
+/// A fault that ends by itself after some seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaFault {
+    /// The process is killed, and started again.
+    Kill,
+    /// The process is suspended, and resumed.
+    Pause,
+}

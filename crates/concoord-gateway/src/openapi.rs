@@ -1,0 +1,150 @@
+//! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
+
+use concoord::{Interface, Method, ObjectName, Parameter, ParameterKind};
+use concoord_core::object::is_callable;
+use serde_json::{Map, Value as Json, json};
+
+use crate::calls::always_needs_session;
+use crate::tokens::Classes;
+
+/// Maximum depth of an annotation that is translated. Deeper parts allow any value.
+const DEPTH_MAX: usize = 8;
+
+#[expect(clippy::indexing_slicing, reason = "the fixed part has these objects")]
+pub(crate) fn document(classes: &Classes) -> Json {
+    let mut document: Json = include_str!("openapi.json").parse().expect("the file is JSON");
+    document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+    let mut tags = Vec::new();
+    for interface in classes.all() {
+        let class = classes.name_of(interface);
+        tags.push(
+            json!({ "name": class, "description": interface.doc, "x-class": interface.class }),
+        );
+        for method in interface.methods.iter().filter(|method| is_callable(&method.name)) {
+            let path = format!("/v1/call/{class}/{}", method.name);
+            document["paths"][&path]["post"] = operation(class, interface, method);
+        }
+    }
+    document["tags"] = tags.into();
+    document
+}
+
+fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
+    let object = ObjectName { class: interface.class.clone(), name: String::new() };
+    let session =
+        if always_needs_session(&object, &method.name) { "requiredSession" } else { "session" };
+    // The annotation says `bool`, but the method returns a fencing token. Only Python's proxies
+    // turn the token into `True`.
+    let result = if concoord::acquires(&object, &method.name) {
+        json!({ "type": ["integer", "boolean"], "description": "The fencing token, or false." })
+    } else {
+        schema(&method.returns, 0)
+    };
+    let reply =
+        json!({ "type": "object", "required": ["result"], "properties": { "result": result } });
+    let parameters = ["name", "guard", "idempotencyKey", session]
+        .map(|name| json!({ "$ref": format!("#/components/parameters/{name}") }));
+    json!({
+        "operationId": format!("{}_{}", class.replace('.', "_"), method.name),
+        "tags": [class],
+        "description": method.doc,
+        "x-read-only": method.read_only,
+        "parameters": parameters,
+        "requestBody": {
+            "required": method.parameters.iter().any(is_required),
+            "content": { "application/json": { "schema": arguments(&method.parameters) } },
+        },
+        "responses": {
+            "200": {
+                "description": "The method has returned.",
+                "content": { "application/json": { "schema": reply } },
+            },
+            "default": { "$ref": "#/components/responses/problem" },
+        },
+    })
+}
+
+/// Returns the schema of the arguments: an object, unless some can only be passed by position.
+fn arguments(parameters: &[Parameter]) -> Json {
+    let has = |kind| parameters.iter().any(|parameter| parameter.kind == kind);
+    if has(ParameterKind::PositionalOnly) || has(ParameterKind::VarPositional) {
+        return json!({ "type": "array", "items": {} });
+    }
+    let mut properties = Map::new();
+    for parameter in parameters.iter().filter(|it| it.kind != ParameterKind::VarKeyword) {
+        let mut schema = schema(&parameter.annotation, 0);
+        if let (Some(fields), Some(default)) = (schema.as_object_mut(), &parameter.default) {
+            fields.insert("description".into(), format!("default: {default}").into());
+        }
+        properties.insert(parameter.name.clone(), schema);
+    }
+    let required = parameters.iter().filter(|it| is_required(it)).map(|it| it.name.as_str());
+    json!({
+        "type": "object",
+        "properties": properties,
+        "required": required.collect::<Json>(),
+        "additionalProperties": has(ParameterKind::VarKeyword),
+    })
+}
+
+const fn is_required(parameter: &Parameter) -> bool {
+    parameter.default.is_none()
+        && !matches!(parameter.kind, ParameterKind::VarPositional | ParameterKind::VarKeyword)
+}
+
+/// Translates a type annotation of Python. One that JSON can't express allows any value.
+fn schema(annotation: &str, depth: usize) -> Json {
+    let annotation = annotation.trim().trim_matches(['\'', '"']).trim_start_matches("typing.");
+    if depth == DEPTH_MAX {
+        return json!({});
+    }
+    let inner = |part: &str| schema(part, depth + 1);
+    if let alternatives @ [_, _, ..] = split(annotation, '|').as_slice() {
+        return json!({ "anyOf": alternatives.iter().map(|it| inner(it)).collect::<Json>() });
+    }
+    let generic = annotation.strip_suffix(']').and_then(|rest| rest.split_once('['));
+    let (name, arguments) = generic.unwrap_or((annotation, ""));
+    match (name, split(arguments, ',').as_slice()) {
+        ("None", _) => json!({ "type": "null" }),
+        ("bool", _) => json!({ "type": "boolean" }),
+        ("int", _) => json!({ "type": "integer" }),
+        ("float", _) => json!({ "type": "number" }),
+        ("str", _) => json!({ "type": "string" }),
+        ("Optional", [value]) => json!({ "anyOf": [inner(value), { "type": "null" }] }),
+        ("list" | "List", [item]) => json!({ "type": "array", "items": inner(item) }),
+        ("dict" | "Dict", ["str", value]) => {
+            json!({ "type": "object", "additionalProperties": inner(value) })
+        }
+        _ => json!({}),
+    }
+}
+
+/// Splits a text at each separator outside of brackets.
+fn split(text: &str, separator: char) -> Vec<&str> {
+    let mut depth = 0;
+    let parts = text.split(|character| {
+        depth += i32::from(character == '[') - i32::from(character == ']');
+        character == separator && depth == 0
+    });
+    parts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_annotations_are_translated() {
+        let numbers = json!({ "anyOf": [{ "type": "integer" }, { "type": "number" }] });
+        let map = json!({ "type": "object", "additionalProperties": numbers });
+        let expected = json!({ "anyOf": [{ "type": "array", "items": map }, { "type": "null" }] });
+        assert_eq!(schema("'list[dict[str, int | float]] | None'", 0), expected);
+    }
+
+    #[test]
+    fn other_annotations_allow_any_value() {
+        for annotation in ["", "Seat", "dict[int, str]", "tuple[int, int]", "]["] {
+            assert_eq!(schema(annotation, 0), json!({}), "{annotation}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Errors as problem details (RFC 9457). `docs/guide/http.md` lists them.
+
+use std::fmt::Display;
+
+use concoord::{Error, Refusal};
+use hyper::StatusCode;
+use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
+use serde_json::{Value as Json, json};
+
+use crate::json::exception_to_json;
+use crate::reply::{self, HttpReply};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProblemKind {
+    BadRequest,
+    InvalidToken,
+    MissingRight,
+    CrossSite,
+    NotFound,
+    InProgress,
+    Cancelled,
+    SessionEnded,
+    ResultLost,
+    Fenced,
+    TooLarge,
+    UnknownHost,
+    Raised,
+    KeyReused,
+    SessionRequired,
+    Quota,
+    ObjectCrashed,
+    Unavailable,
+    UnknownOutcome,
+}
+
+#[derive(Debug)]
+pub(crate) struct Problem {
+    pub(crate) kind: ProblemKind,
+    detail: String,
+    /// The exception that the method raised.
+    exception: Option<Json>,
+}
+
+impl ProblemKind {
+    pub(crate) fn with(self, detail: impl Display) -> Problem {
+        Problem { kind: self, detail: detail.to_string(), exception: None }
+    }
+
+    /// Returns the status, the last part of the type, and the title.
+    const fn describe(self) -> (u16, &'static str, &'static str) {
+        match self {
+            Self::BadRequest => (400, "bad-request", "The request is invalid"),
+            Self::InvalidToken => (401, "invalid-token", "The token is missing or invalid"),
+            Self::MissingRight => (403, "missing-right", "The token lacks a right"),
+            Self::CrossSite => (403, "cross-site", "The request comes from another site"),
+            Self::NotFound => (404, "not-found", "The path, class or method does not exist"),
+            Self::InProgress => (409, "in-progress", "The first attempt has not ended"),
+            Self::Cancelled => (409, "cancelled", "The call was cancelled while it waited"),
+            Self::SessionEnded => (410, "session-ended", "The session has ended"),
+            Self::ResultLost => (410, "result-lost", "The call has run, but its result is lost"),
+            Self::Fenced => (412, "fenced", "The fencing token is no longer valid"),
+            Self::TooLarge => (413, "too-large", "The arguments are too large"),
+            Self::UnknownHost => (421, "unknown-host", "The host name is not allowed"),
+            Self::Raised => (422, "raised", "The method raised an exception"),
+            Self::KeyReused => (422, "key-reused", "Another call has used the idempotency key"),
+            Self::SessionRequired => (428, "session-required", "The call needs a session"),
+            Self::Quota => (429, "quota", "A limit is reached"),
+            Self::ObjectCrashed => (500, "object-crashed", "The call crashed its object"),
+            Self::Unavailable => (503, "unavailable", "The cluster can't be reached"),
+            Self::UnknownOutcome => (504, "unknown-outcome", "The call may have run"),
+        }
+    }
+
+    const fn of_refusal(refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::Malformed(_) => Self::BadRequest,
+            Refusal::Denied(_) => Self::MissingRight,
+            Refusal::NoSuchMethod { .. } | Refusal::NoSuchObject(_) => Self::NotFound,
+            Refusal::Repeated => Self::InProgress,
+            Refusal::Cancelled => Self::Cancelled,
+            Refusal::OutcomeLost => Self::ResultLost,
+            Refusal::Fenced { .. } => Self::Fenced,
+            Refusal::TooLarge { .. } => Self::TooLarge,
+            Refusal::KeyReused => Self::KeyReused,
+            Refusal::TooManyCalls
+            | Refusal::TooManySessions
+            | Refusal::SessionQuota(_)
+            | Refusal::IdempotencyQuota => Self::Quota,
+            Refusal::ObjectCrashed => Self::ObjectCrashed,
+            Refusal::SessionExpired | Refusal::Superseded => Self::UnknownOutcome,
+        }
+    }
+}
+
+impl Problem {
+    pub(crate) fn to_json(&self) -> Json {
+        let (status, name, title) = self.kind.describe();
+        let mut json = json!({
+            "type": format!("urn:concoord:{name}"),
+            "title": title,
+            "status": status,
+            "detail": self.detail,
+        });
+        if let (Some(fields), Some(exception)) = (json.as_object_mut(), &self.exception) {
+            fields.insert("exception".into(), exception.clone());
+        }
+        json
+    }
+
+    pub(crate) fn to_reply(&self) -> HttpReply {
+        let mut reply = reply::whole("application/problem+json", format!("{}\n", self.to_json()));
+        *reply.status_mut() =
+            StatusCode::from_u16(self.kind.describe().0).expect("all codes are valid");
+        if self.kind == ProblemKind::InvalidToken {
+            reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        reply
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::Raised(exception) => {
+                let exception = Some(exception_to_json(exception));
+                return Self { exception, ..ProblemKind::Raised.with(error) };
+            }
+            Error::Refusal(refusal) => ProblemKind::of_refusal(refusal),
+            Error::Encode(_) => ProblemKind::BadRequest,
+            Error::Denied(_) => ProblemKind::InvalidToken,
+            Error::TooLarge { .. } => ProblemKind::TooLarge,
+            Error::Decode(_) => ProblemKind::ResultLost,
+            Error::Closed | Error::Lost { .. } => ProblemKind::SessionEnded,
+            Error::Bootstrap(_) | Error::Unreachable { .. } | Error::Refused(_) => {
+                ProblemKind::Unavailable
+            }
+            Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => {
+                ProblemKind::UnknownOutcome
+            }
+        };
+        kind.with(error)
+    }
+}

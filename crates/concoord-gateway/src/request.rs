@@ -1,0 +1,35 @@
+//! Reads the query and the headers of a request.
+
+use hyper::http::request::Parts;
+
+use crate::problem::{Problem, ProblemKind};
+
+/// Returns the values of these query parameters. Other parameters are errors: a mistyped `name`
+/// would select another object.
+pub(crate) fn parameters<const N: usize>(
+    head: &Parts,
+    names: [&str; N],
+) -> Result<[Option<String>; N], Problem> {
+    let mut values = [const { None }; N];
+    for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
+        let known = names.iter().zip(&mut values).find(|(known, _)| **known == name);
+        let Some((_, slot @ None)) = known else {
+            let text = format!("the parameter {name:?} is repeated, or is not one of {names:?}");
+            return Err(ProblemKind::BadRequest.with(text));
+        };
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(ProblemKind::BadRequest.with(format!("{name} is not UTF-8")));
+        }
+        *slot = Some(value.into_owned());
+    }
+    Ok(values)
+}
+
+/// Returns the value of a header, if the request has it.
+pub(crate) fn header<'a>(head: &'a Parts, name: &str) -> Result<Option<&'a str>, Problem> {
+    match head.headers.get(name).map(|value| value.to_str()) {
+        None => Ok(None),
+        Some(Ok(text)) if !text.is_empty() => Ok(Some(text)),
+        Some(_) => Err(ProblemKind::BadRequest.with(format!("{name} is empty, or is not ASCII"))),
+    }
+}

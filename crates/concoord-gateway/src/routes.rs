@@ -1,0 +1,186 @@
+//! Passes each request to the code that answers it.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use concoord::ObjectName;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use serde_json::{Value as Json, json};
+
+use crate::calls::HttpCall;
+use crate::connections::HttpPeer;
+use crate::problem::{Problem, ProblemKind};
+use crate::reply::{self, HttpReply};
+use crate::request::{header, parameters};
+use crate::sessions::HttpSessions;
+use crate::tokens::{TokenClient, Tokens};
+use crate::{FaultInjection, GatewayConfig, ReplicaFault, openapi, overview, site, watch};
+
+/// The path, the content type and the content of each file that needs no token.
+const FILES: [(&str, &str, &str); 8] = [
+    ("/", "text/html; charset=utf-8", include_str!("../console/index.html")),
+    ("/console.css", "text/css", include_str!("../console/console.css")),
+    ("/console.js", "text/javascript", include_str!("../console/console.js")),
+    ("/common.js", "text/javascript", include_str!("../console/common.js")),
+    ("/forms.js", "text/javascript", include_str!("../console/forms.js")),
+    ("/plots.js", "text/javascript", include_str!("../console/plots.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("../console/icon.svg")),
+    ("/livez", "text/plain", "ok\n"),
+];
+
+pub(crate) struct Gateway {
+    config: GatewayConfig,
+    tokens: Tokens,
+    sessions: HttpSessions,
+}
+
+impl Gateway {
+    pub(crate) fn new(config: GatewayConfig) -> Self {
+        let tokens = Tokens::new(config.bootstrap.clone());
+        Self { config, tokens, sessions: HttpSessions::default() }
+    }
+
+    /// Performs periodic work.
+    pub(crate) fn tick(&self) {
+        self.tokens.close_idle();
+        self.sessions.close_expired();
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Incoming>, peer: &HttpPeer) -> HttpReply {
+        self.check_and_route(request, peer).await.unwrap_or_else(|problem| problem.to_reply())
+    }
+
+    async fn check_and_route(
+        &self,
+        request: Request<Incoming>,
+        peer: &HttpPeer,
+    ) -> Result<HttpReply, Problem> {
+        let (head, body) = request.into_parts();
+        site::check_host(&head.headers, &self.config.hosts)?;
+        if let Some((_, kind, text)) = FILES.iter().find(|(path, ..)| *path == head.uri.path()) {
+            return Ok(reply::whole(kind, *text));
+        }
+        site::check_origin(&head.headers)?;
+        // Read no body before the replicas have accepted the token.
+        let token_client = self.tokens.authenticate(&head).await?;
+        peer.admit(&token_client.budget)?;
+        self.route(&head, body, &token_client, peer.ip).await.inspect_err(|problem| {
+            if problem.kind == ProblemKind::InvalidToken {
+                self.tokens.remove(&token_client.token);
+            }
+        })
+    }
+
+    async fn route(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        token_client: &Rc<TokenClient>,
+        peer: IpAddr,
+    ) -> Result<HttpReply, Problem> {
+        let path = head.uri.path().strip_prefix("/v1/").unwrap_or_default().split('/');
+        let path: Vec<Cow<'_, str>> =
+            path.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
+        let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
+        let json = match (head.method.as_str(), path.as_slice()) {
+            ("POST", ["call", class, method]) => {
+                self.call(head, Some(body), token_client, (class, method)).await?
+            }
+            ("GET", ["call", class, method]) => {
+                self.call(head, None, token_client, (class, method)).await?
+            }
+            ("GET", ["watch", class]) => {
+                let [name] = parameters(head, ["name"])?;
+                let class = token_client.classes().await?.find(class)?.class.clone();
+                let object = ObjectName { class, name: name.unwrap_or_default() };
+                return watch::start(Rc::clone(token_client), object, self.config.timeout).await;
+            }
+            ("POST", ["sessions"]) => {
+                self.sessions
+                    .open(token_client, peer, &token_client.budget.read(body).await?.0)
+                    .await?
+            }
+            ("PUT", ["sessions", id]) => {
+                self.sessions.find(id, &token_client.token).await?.renew().await?
+            }
+            ("DELETE", ["sessions", id]) => {
+                self.sessions.close(self.sessions.find(id, &token_client.token).await?).await;
+                json!({})
+            }
+            ("GET", ["objects"]) => {
+                let [class, name] = parameters(head, ["after_class", "after_name"])?;
+                let after = class.map(|class| ObjectName { class, name: name.unwrap_or_default() });
+                overview::list(token_client, after).await?
+            }
+            ("GET", ["objects", class]) => {
+                let [name] = parameters(head, ["name"])?;
+                let classes = token_client.classes().await?;
+                overview::describe(token_client, classes.find(class)?, name.unwrap_or_default())
+                    .await?
+            }
+            ("GET", ["locks"]) => {
+                let [after] = parameters(head, ["after"])?;
+                let after = after.map(|id| id.parse()).transpose();
+                overview::held(token_client, after.map_err(|it| ProblemKind::BadRequest.with(it))?)
+                    .await?
+            }
+            ("GET", ["status"]) => {
+                overview::status(token_client, self.faults(token_client).is_some()).await?
+            }
+            ("GET", ["openapi.json"]) => openapi::document(&token_client.classes().await?),
+            ("POST", ["members", address, "kill"]) => {
+                self.inject(token_client, address, ReplicaFault::Kill)?
+            }
+            ("POST", ["members", address, "pause"]) => {
+                self.inject(token_client, address, ReplicaFault::Pause)?
+            }
+            _ => return Err(ProblemKind::NotFound.with("/v1/openapi.json lists all requests")),
+        };
+        Ok(reply::whole("application/json", token_client.budget.charge_reply(format!("{json}\n"))?))
+    }
+
+    async fn call(
+        &self,
+        head: &Parts,
+        body: Option<Incoming>,
+        token_client: &TokenClient,
+        class_and_method: (&str, &str),
+    ) -> Result<Json, Problem> {
+        let session = match header(head, "Concoord-Session")? {
+            Some(id) => Some(self.sessions.find(id, &token_client.token).await?),
+            None => None,
+        };
+        let body = match body {
+            Some(body) => Some(token_client.budget.read(body).await?),
+            None => None,
+        };
+        let call = HttpCall::parse(head, body, &token_client.classes().await?, class_and_method)?;
+        call.run(token_client, session, self.config.timeout).await
+    }
+
+    fn faults(&self, token_client: &TokenClient) -> Option<&FaultInjection> {
+        self.config
+            .faults
+            .as_ref()
+            .filter(|faults| faults.token.wire() == token_client.token.wire())
+    }
+
+    fn inject(
+        &self,
+        token_client: &TokenClient,
+        address: &str,
+        fault: ReplicaFault,
+    ) -> Result<Json, Problem> {
+        let faults = self.faults(token_client).ok_or_else(|| {
+            ProblemKind::MissingRight.with("this needs the token that `concoord dev` has printed")
+        })?;
+        if address.parse().is_ok_and(|address| (faults.inject)(&address, fault)) {
+            return Ok(json!({}));
+        }
+        Err(ProblemKind::NotFound.with(format!("no replica runs at {address}")))
+    }
+}

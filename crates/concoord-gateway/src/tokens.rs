@@ -1,0 +1,231 @@
+//! The connections to the cluster: one for each token that HTTP clients use.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use concoord::tokio::Client;
+use concoord::{Arguments, Bootstrap, Interface, Options};
+use concoord_auth::{TOKEN_BYTES_MAX, Token};
+use concoord_core::call::Origin;
+use concoord_core::code::Code;
+use concoord_core::objects;
+use concoord_core::protocol::GET_INTERFACES;
+use concoord_core::view::ClusterId;
+use hyper::http::request::Parts;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::budget::Budget;
+use crate::problem::{Problem, ProblemKind};
+use crate::request::header;
+
+/// Maximum number of tokens with a connection.
+const TOKENS_MAX: usize = 1024;
+
+/// Maximum number of new tokens that the replicas check at the same time. The limit bounds the
+/// connections that unauthenticated requests can open.
+const CHECKS_MAX: usize = 32;
+
+/// How long connecting to the cluster may take, and reading the interfaces.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connection of a token is closed after this time without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the interfaces of hosted classes are cached. An upgrade may change them.
+const INTERFACES_LIFETIME: Duration = Duration::from_secs(1);
+
+pub(crate) struct Tokens {
+    bootstrap: Bootstrap,
+    /// By the signed part of the token. Its holder can vary the rest.
+    accepted: RefCell<HashMap<Vec<u8>, Rc<TokenClient>>>,
+    checks: Semaphore,
+    /// The first cluster that answered. Like any client, the gateway never switches to another.
+    cluster: Cell<Option<ClusterId>>,
+}
+
+/// The client for a token that the replicas have accepted.
+pub(crate) struct TokenClient {
+    pub(crate) token: Token,
+    pub(crate) bootstrap: Bootstrap,
+    /// Makes all calls that name no session.
+    pub(crate) client: Client,
+    pub(crate) budget: Budget,
+    cluster: ClusterId,
+    used_at: Cell<Instant>,
+    hosted: RefCell<Option<(Instant, Classes)>>,
+}
+
+/// The interfaces of the hosted and the built-in classes.
+#[derive(Clone)]
+pub(crate) struct Classes(Rc<[Interface]>);
+
+impl Tokens {
+    pub(crate) fn new(bootstrap: Bootstrap) -> Self {
+        let checks = Semaphore::new(CHECKS_MAX);
+        Self { bootstrap, accepted: RefCell::default(), checks, cluster: Cell::new(None) }
+    }
+
+    /// Returns the client for the token of a request. The replicas check a new token.
+    pub(crate) async fn authenticate(&self, head: &Parts) -> Result<Rc<TokenClient>, Problem> {
+        let text = bearer_token(head)?;
+        let token: Token = text.parse().map_err(|error| ProblemKind::InvalidToken.with(error))?;
+        if let Some(known) = self.find(&token) {
+            return Ok(known);
+        }
+        let permit = timeout(CONNECT_TIMEOUT, self.checks.acquire()).await;
+        let _permit = permit.map_err(|_| {
+            ProblemKind::Unavailable.with("too many new tokens wait for their check")
+        })?;
+        let bootstrap = self.bootstrap.with_token(token.clone());
+        let (client, cluster) = connect(origin(None, "concoord gateway"), &bootstrap).await?;
+        check_cluster(self.cluster.get().unwrap_or(cluster), cluster)?;
+        self.cluster.set(Some(cluster));
+
+        // A concurrent request with the same token may have connected in the meantime.
+        if let Some(known) = self.find(&token) {
+            return Ok(known);
+        }
+        let mut accepted = self.accepted.borrow_mut();
+        if accepted.len() >= TOKENS_MAX {
+            return Err(ProblemKind::Quota.with(format!("{TOKENS_MAX} other tokens are in use")));
+        }
+        let used_at = Instant::now().into();
+        let new = TokenClient {
+            token,
+            bootstrap,
+            client,
+            budget: Budget::new(),
+            cluster,
+            used_at,
+            hosted: None.into(),
+        };
+        Ok(Rc::clone(accepted.entry(new.token.wire().into()).or_insert_with(|| Rc::new(new))))
+    }
+
+    fn find(&self, token: &Token) -> Option<Rc<TokenClient>> {
+        let known = Rc::clone(self.accepted.borrow().get(token.wire())?);
+        known.used_at.set(Instant::now());
+        Some(known)
+    }
+
+    /// Forgets a token that the replicas no longer accept.
+    pub(crate) fn remove(&self, token: &Token) {
+        self.accepted.borrow_mut().remove(token.wire());
+    }
+
+    /// Closes the connections that no request has used for a while.
+    pub(crate) fn close_idle(&self) {
+        self.accepted.borrow_mut().retain(|_, known| {
+            Rc::strong_count(known) > 1 || known.used_at.get().elapsed() < IDLE_TIMEOUT
+        });
+    }
+}
+
+impl TokenClient {
+    /// Creates another client with this token, for the HTTP client at `peer`.
+    pub(crate) async fn connect_for(&self, peer: IpAddr, label: &str) -> Result<Client, Problem> {
+        let (client, cluster) = connect(origin(Some(peer), label), &self.bootstrap).await?;
+        check_cluster(self.cluster, cluster)?;
+        Ok(client)
+    }
+
+    pub(crate) async fn classes(&self) -> Result<Classes, Problem> {
+        if let Some((read_at, classes)) = &mut *self.hosted.borrow_mut() {
+            if read_at.elapsed() < INTERFACES_LIFETIME {
+                return Ok(classes.clone());
+            }
+            // Concurrent requests use the old interfaces, so that only this one reads them.
+            *read_at = Instant::now();
+        }
+        let classes = Classes::read(&self.client).await?;
+        self.hosted.replace(Some((Instant::now(), classes.clone())));
+        Ok(classes)
+    }
+}
+
+impl Classes {
+    /// Reads the interfaces. Like any read, this renews the session of the client at the leader.
+    pub(crate) async fn read(client: &Client) -> Result<Self, Problem> {
+        let code = client.call(GET_INTERFACES, &Arguments::default()).await.map_err(unavailable)?;
+        let code = Code::from_value(&code)
+            .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
+        Ok(Self(code.interfaces.into()))
+    }
+
+    /// Returns all classes, the hosted ones first.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Interface> {
+        let built_in = objects::class_names().filter_map(objects::interface);
+        self.0.iter().chain(built_in.map(|interface| -> &Interface { interface }))
+    }
+
+    /// Finds a class by its dotted name, or by its name without the module.
+    pub(crate) fn find(&self, name: &str) -> Result<&Interface, Problem> {
+        let found = self.all().find(|it| it.class == name || it.class_name() == name);
+        found.ok_or_else(|| {
+            let known: Vec<&str> = self.all().map(Interface::class_name).collect();
+            ProblemKind::NotFound.with(format!("no class {name:?}; there are {}", known.join(", ")))
+        })
+    }
+
+    /// Returns the shortest name under which [`Classes::find`] finds this class.
+    pub(crate) fn name_of<'a>(&self, interface: &'a Interface) -> &'a str {
+        let short = interface.class_name();
+        let is_first = self.find(short).is_ok_and(|found| found.class == interface.class);
+        if is_first { short } else { &interface.class }
+    }
+}
+
+fn bearer_token(head: &Parts) -> Result<&str, Problem> {
+    // The text of a token is longer than its wire form, but not twice as long.
+    match header(head, "Authorization")?.and_then(|value| value.split_once(' ')) {
+        Some((scheme, text))
+            if scheme.eq_ignore_ascii_case("Bearer") && text.len() <= 2 * TOKEN_BYTES_MAX =>
+        {
+            Ok(text.trim())
+        }
+        _ => Err(ProblemKind::InvalidToken.with(
+            "send the header `Authorization: Bearer TOKEN`. `concoord dev` prints a token. For \
+             other clusters, an operator creates one with `concoord key client NAME --call '*'`",
+        )),
+    }
+}
+
+fn origin(peer: Option<IpAddr>, program: &str) -> Origin {
+    let host = peer.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
+    Origin { host, program: program.into(), ..Origin::default() }
+}
+
+async fn connect(origin: Origin, bootstrap: &Bootstrap) -> Result<(Client, ClusterId), Problem> {
+    let options = Options { timeout: CONNECT_TIMEOUT, ..Options::default() };
+    let client =
+        Client::connect_for(origin, bootstrap.clone(), options).await.map_err(unavailable)?;
+    let view = client.status().await.map_err(unavailable)?.view;
+    let view = view.ok_or_else(|| ProblemKind::Unavailable.with("the replica has no cluster"))?;
+    Ok((client, view.cluster))
+}
+
+fn check_cluster(own: ClusterId, found: ClusterId) -> Result<(), Problem> {
+    if own == found {
+        return Ok(());
+    }
+    Err(ProblemKind::Unavailable.with(format!(
+        "the replicas belong to cluster {found}, and this gateway to {own}: if the cluster was \
+         replaced, restart the gateway"
+    )))
+}
+
+/// Converts an error from connecting or from reading the interfaces. The HTTP client's call has not
+/// run yet, so an unknown outcome becomes `Unavailable`.
+fn unavailable(error: concoord::Error) -> Problem {
+    if let concoord::Error::TimedOut { reason, .. } = error {
+        ProblemKind::Unavailable.with(reason.as_deref().unwrap_or("no replica answers in time"))
+    } else if error.outcome_unknown() {
+        ProblemKind::Unavailable.with("the connection to the cluster was lost")
+    } else {
+        error.into()
+    }
+}

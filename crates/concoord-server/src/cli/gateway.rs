@@ -1,0 +1,88 @@
+//! `concoord gateway`: serves a cluster over HTTP, with the console.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord_gateway::{Certificate, GatewayConfig};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::TcpListener;
+
+use super::cluster_options::BOOTSTRAP;
+use super::exit::{Exit, Failure};
+use super::output::say;
+use super::{runtime, seconds};
+use crate::logging;
+
+/// The default address of a gateway.
+pub(super) const LISTEN: &str = "127.0.0.1:8140";
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "The gateway needs no key: each request carries a token of `concoord key client`.",
+    after_long_help = super::EXIT_CODES
+)]
+pub(super) struct Options {
+    /// address:port of a replica, or several separated by commas, or their domain name
+    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
+    boot: String,
+    /// Address to listen on; any other than a loopback address needs --tls-cert
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = LISTEN)]
+    listen: SocketAddr,
+    /// Serve HTTPS with this certificate chain (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of the certificate (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// A name under which clients reach the gateway; may be repeated [default: only IP addresses
+    /// and localhost]
+    #[arg(long, value_name = "NAME")]
+    host: Vec<String>,
+    /// Timeout of a call in seconds, without the time that it waits for a lock or an item
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
+    timeout: Duration,
+}
+
+pub(super) fn run(options: &Options) -> Result<(), Failure> {
+    let files = options.tls_cert.as_ref().zip(options.tls_key.as_ref());
+    let certificate = files.map(|(chain, key)| Certificate::load(chain, key));
+    let certificate = certificate.transpose().map_err(Failure::usage)?;
+    if certificate.is_none() && !options.listen.ip().is_loopback() {
+        return Err(Failure::usage(
+            "other hosts would send their tokens in clear text: give a certificate with --tls-cert \
+             and --tls-key, or listen on 127.0.0.1",
+        ));
+    }
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let config = GatewayConfig {
+        bootstrap: options.boot.parse()?,
+        certificate,
+        hosts: options.host.clone(),
+        timeout: options.timeout,
+        faults: None,
+    };
+    logging::start(false, None, "gateway").map_err(Failure::usage)?;
+    raise_file_limit();
+    runtime()?.block_on(async {
+        let listener = listen(options.listen).await?;
+        let address = listener.local_addr().map_err(Failure::failed)?;
+        say(format!("The gateway and its console are at {scheme}://{address}"));
+        let serving = tokio::task::spawn_local(concoord_gateway::serve(listener, config));
+        let Err(error) = serving.await;
+        Err(Failure::failed(error))
+    })
+}
+
+async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).await.map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --listen"))
+    })
+}
+
+/// Each HTTP connection and each session needs a file descriptor.
+pub(super) fn raise_file_limit() {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    // If this fails, the gateway serves fewer clients.
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap_or_default();
+}
