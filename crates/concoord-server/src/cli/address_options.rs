@@ -127,7 +127,7 @@ fn look_up(name: &str) -> Option<IpAddr> {
 
 /// Listens on the port, or on the first free one. The listener is passed on, so that no other
 /// program can take the port in between.
-fn listen(ip: IpAddr, port: Option<u16>) -> Result<TcpListener, Failure> {
+pub(super) fn listen(ip: IpAddr, port: Option<u16>) -> Result<TcpListener, Failure> {
     for candidate in port.map_or(PORTS, |port| port..=port) {
         match TcpListener::bind((ip, candidate)) {
             Ok(listener) => {

@@ -7,7 +7,7 @@ use concoord::{Bootstrap, Error};
 use concoord_auth::Credentials;
 
 /// The default of `--boot`: the address of the first replica on this host.
-const BOOTSTRAP: &str = "127.0.0.1:14000";
+pub(super) const BOOTSTRAP: &str = "127.0.0.1:14000";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ClusterOptions {

@@ -11,6 +11,7 @@ mod check;
 mod client_errors;
 mod cluster_options;
 mod descendants;
+mod dev;
 mod dns;
 mod exit;
 mod force_solo;
@@ -59,7 +60,8 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
     version,
     about = "Keeps live, linearizable copies of an ordinary object on several replicas.",
     help_template = "{name} {version}\n{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}{after-help}",
-    after_help = "Start:   concoord replica -o concoord.object.counter.Counter -a 127.0.0.1 -p 14000\n\
+    after_help = "Try:     concoord dev\n\
+                  Start:   concoord replica -o concoord.object.counter.Counter -a 127.0.0.1 -p 14000\n\
                   Use:     concoord call increment\n\
                   Look:    concoord status",
     after_long_help = EXIT_CODES,
@@ -72,6 +74,8 @@ struct Program {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Try it out: three replicas and a console on this host, until Ctrl-C
+    Dev(dev::Options),
     /// Start a replica of an object
     Replica(Box<replica::Options>),
     /// Show the members of a cluster and their state
@@ -171,6 +175,8 @@ fn run(
         Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),
         Some(Command::Supervise(options)) => return supervise::run(&options),
         Some(Command::Check(options)) => return check::run(&options, python),
+        Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
+        Some(Command::Gateway(options)) => gateway::run(&options),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Status(options)) => status::run(&options),

@@ -20,6 +20,7 @@ use concoord_core::objects;
 use concoord_core::snapshot::SnapshotMetadata;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_route53::Route53Spec;
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -99,6 +100,9 @@ pub(super) struct Options {
     /// How long a replica may be silent before it is removed [default: 10; never with -w]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     dead_timeout: Option<Duration>,
+    /// End when this parent process does; for `concoord dev`
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
     /// Remain a learner, which has no vote, until `concoord members promote`
     #[arg(long, requires = "boot")]
     learner: bool,
@@ -165,6 +169,7 @@ pub(super) fn run(
     installed: Option<PathBuf>,
     backup: Option<(SnapshotMetadata, Snapshot)>,
 ) -> Result<(), Failure> {
+    options.parent.map(end_with_parent).transpose()?;
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
     let boot_text =
         options.boot.clone().or_else(|| running_cluster(options).filter(|_| backup.is_none()));
@@ -211,6 +216,15 @@ pub(super) fn run(
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+fn end_with_parent(parent: i32) -> Result<(), Failure> {
+    set_parent_process_death_signal(Some(Signal::KILL)).map_err(Failure::failed)?;
+    // The parent may have died before the request above.
+    if getppid() != Pid::from_raw(parent) {
+        return Err(Failure::failed("the parent process has ended"));
+    }
+    Ok(())
 }
 
 /// Returns the domain of `-n`, if a cluster with the same key answers there. A replica without `-b`
@@ -278,7 +292,7 @@ fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
 }
 
 /// Fails if the class is a mistyped built-in one, and names that one.
-fn check_spelling(class: &str) -> Result<(), Failure> {
+pub(super) fn check_spelling(class: &str) -> Result<(), Failure> {
     if !class.starts_with("concoord.object.") || objects::built_in(class).is_some() {
         return Ok(());
     }

@@ -104,7 +104,7 @@ fn cluster_code(client: &Client, class: &String) -> Result<Code, Failure> {
 }
 
 /// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
-fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
+pub(super) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
     runtime()?.block_on(async {
         match Worker::from_local_files(spec, Inbox::default()).await {
             Ok(worker) => Ok(Arc::clone(worker.code())),

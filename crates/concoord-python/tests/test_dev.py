@@ -1,0 +1,108 @@
+"""`concoord dev`, the tutorial, and the monitoring files."""
+
+from __future__ import annotations
+
+import doctest
+import json
+import re
+import shutil
+import signal
+import subprocess
+import threading
+import urllib.request
+from pathlib import Path
+
+import pytest
+from dev import CONCOORD, ROOT, Dev, blocks, until
+
+import concoord
+
+TUTORIAL = "docs/tutorial.md"
+ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
+
+
+def processes_in(folder: Path) -> list[Path]:
+    return [cwd for cwd in Path("/proc").glob("[0-9]*/cwd") if cwd.resolve() == folder]
+
+
+def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
+    text = "".join(examples).replace(ADDRESSES, dev.bootstrap)
+    test = doctest.DocTestParser().get_doctest(text, {}, TUTORIAL, None, 0)
+    test.globs = variables
+    failed, attempted = doctest.DocTestRunner().run(test, clear_globs=False)
+    assert (failed, attempted > 0) == (0, True)
+
+
+@pytest.mark.timeout(120)
+def test_tutorial_works_as_written(tmp_path: Path) -> None:
+    source, new_method = blocks(TUTORIAL, "python")
+    *before, failover, changed = blocks(TUTORIAL, "pycon")
+    file = tmp_path / "invoices.py"
+    file.write_text(source)
+    variables = {}
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        run_examples(before, dev, variables)
+        assert dev.ask("GET", "objects/Invoices")["state"] == "2 issued, 0 unsent"
+
+        threading.Timer(1, dev.ask, ["POST", f"members/{dev.leader()}/kill"]).start()
+        run_examples([failover], dev, variables)
+        assert "restarts in" in dev.log()
+        until(lambda: all(member["status"] for member in dev.ask("GET", "status")["members"]))
+
+        file.write_text(f"{source}\n    def mistake(")
+        until(lambda: "still run the old version" in dev.log())
+        file.write_text(f"{source}\n{new_method}".replace("del self", "print(7); del self"))
+        until(lambda: "now run the new version" in dev.log())
+        run_examples([changed], dev, variables)
+        variables["invoices"].mark_sent(3)
+        until(lambda: re.search(r"\[\d+].* 7\n", dev.log()))
+        concoord.close(variables["invoices"])
+        concoord.close(variables["lock"])
+
+
+@pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
+def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
+    (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        dev.ask("POST", f"members/{dev.leader()}/pause")
+        assert len(processes_in(tmp_path)) == 7
+        dev.process.send_signal(end)
+        # A killed process can't delete its folder.
+        if end != signal.SIGKILL:
+            assert dev.process.wait() == 0
+            files = sorted(path.name for path in tmp_path.rglob("*"))
+            assert files == ["invoices.py", "log", "tmp"]
+        until(lambda: not processes_in(tmp_path))
+
+
+def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:
+    command = [*CONCOORD, "dev", "nothing.Nothing"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr.count("concoord: ")) == (4, 1)
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
+def test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured(tmp_path: Path) -> None:
+    alerts, dashboard = (ROOT / "deploy/monitoring" / it for it in ("alerts.yml", "grafana.json"))
+    panels = json.loads(dashboard.read_text())["panels"]
+    queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
+    rules = [{"record": f"panel{n}", "expr": query} for n, query in enumerate(queries)]
+    (tmp_path / "rules").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
+    subprocess.run(["promtool", "check", "rules", alerts, tmp_path / "rules"], check=True)
+
+    (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        leader = dev.leader()
+        for method in ("issue", "issue", "invented"):
+            dev.ask("POST", f"call/Invoices/{method}", ["Ada", 1])
+        with urllib.request.urlopen(f"http://{leader}/metrics") as reply:
+            metrics = reply.read().decode()
+    used = set(re.findall(r"concoord_\w+", alerts.read_text() + dashboard.read_text()))
+    assert used <= set(re.findall(r"^\w+", metrics, re.MULTILINE))
+    assert '_count{class="invoices.Invoices",method="issue"} 2\n' in metrics
+    assert "invented" not in metrics
+    for name in ("apply", "turn", "disk_write"):
+        assert re.search(rf"concoord_{name}_duration_seconds_count [1-9]", metrics)
+    assert re.search("concoord_leader_changes_total [1-9]", metrics)
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
+    assert [name for name in re.findall(r"# TYPE (\w+)", metrics) if name not in reference] == []
