@@ -352,7 +352,13 @@ pub(crate) fn lock_faults(seed: u64) -> World {
     world
 }
 
-/// The same with disks.
+/// Seed 701: a client stalls while it waits, and reads its token after its session has expired.
+#[test]
+fn stalled_waiter_does_not_rely_on_a_late_token() {
+    lock_faults(701);
+}
+
+/// The same as `lock_histories_survive_faults`, with disks.
 #[test]
 fn durable_lock_histories_survive_faults() {
     let expected = all(&[&ALWAYS, &DURABLE, &CONTENDED]);

@@ -462,17 +462,22 @@ impl World {
         self.connect_lock_client(client);
     }
 
-    /// Checks that no other client may still rely on holding the lock. A client may do so for the
-    /// session timeout, counted from when it sent its last confirmed keep-alive.
-    fn assert_no_other_holder(&self, client: usize) {
-        let others = self.lock_clients.all.iter().enumerate().filter(|(other, _)| *other != client);
-        for (other, LockClient { token, open, confirmed_at, .. }) in others {
+    /// Checks that no client may rely on a token that is older than that of another holder. A
+    /// client may rely on its token for the session timeout, counted from when it sent its last
+    /// confirmed keep-alive. A stalled client can receive its token after its successor does.
+    fn assert_one_holder(&self) {
+        let all = &self.lock_clients.all;
+        let newest = all.iter().filter_map(|client| client.token).max();
+        for (client, LockClient { token, open, confirmed_at, .. }) in all.iter().enumerate() {
             let releases = open.as_ref().is_some_and(|open| matches!(open.what, LockCall::Release));
+            let relies = token.is_some() && !releases && self.now < confirmed_at + SESSION_TIMEOUT;
             assert!(
-                token.is_none() || releases || self.now >= confirmed_at + SESSION_TIMEOUT,
-                "locker {other} believes to hold what locker {client} has, proven at {confirmed_at}"
+                !relies || *token == newest,
+                "client {client} believes to hold the lock with {token:?}, after {newest:?}"
             );
         }
+        let holders = all.iter().filter(|client| client.token == newest);
+        assert_eq!(holders.count(), 1, "two clients have the token {newest:?}");
     }
 
     fn finish_lock_call(&mut self, client: usize, open: &Open, outcome: &Outcome) {
@@ -487,7 +492,7 @@ impl World {
                 let token = u64::try_from(token).unwrap();
                 assert!(token > greatest, "token {token} after {greatest}");
                 this.token = Some(token);
-                self.assert_no_other_holder(client);
+                self.assert_one_holder();
                 if open.cancelled {
                     self.record("acquire cancelled too late");
                 } else {
