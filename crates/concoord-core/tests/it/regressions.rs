@@ -344,7 +344,7 @@ fn leader_that_commits_its_own_removal_notifies_the_other_member() {
         (world.same_host, world.durable) = (false, true);
         cluster(&mut world, 2);
         let follower = if world.leads(0) { 1 } else { 0 };
-        world.leave(follower);
+        world.remove(follower, 1 - follower);
         let time = 200 + world.random.below(800);
         world.run_for(time);
         for node in world.up() {
@@ -376,7 +376,7 @@ pub(crate) fn hidden_removal(world: &mut World) {
     let leader = world.leader();
     let (sleeper, removed) = ((leader + 1) % 3, (leader + 2) % 3);
     world.slow_disk(sleeper, 2 * SECOND);
-    world.leave(removed);
+    world.remove(removed, leader);
     world.run_until(SECOND, |world| world.role(leader, removed).is_none());
     for node in [sleeper, removed] {
         world.crash(node, End::PowerLost);

@@ -444,7 +444,13 @@ pub(crate) fn durable_fault(world: &mut World) {
             world.crash(node, end);
         }
         // One at a time: a member that lost its disk is replaced before another one leaves.
-        3 if world.is_up(node) && world.is_complete() => world.leave(node),
+        3 if world.is_up(node) && world.is_complete() => {
+            if world.random.chance(50) {
+                world.leave(node);
+            } else {
+                world.remove(node, other);
+            }
+        }
         4 => {
             let end = any_end(world);
             for node in world.up() {

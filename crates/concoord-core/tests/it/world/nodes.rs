@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use concoord_core::address::Address;
 use concoord_core::error::{FatalError, RestoreError};
+use concoord_core::protocol::{AdminRequest, MemberSelector, Request};
 use concoord_core::replica::{Config, Event, Hosting, Replica};
 use concoord_core::version::Versions;
 use concoord_core::view::{Member, Process, ReplicaId};
@@ -206,10 +207,23 @@ impl World {
         self.nodes[node].disk.rejoin.clear();
     }
 
+    /// Asks a replica to stop. It leaves the cluster first, unless it is durable.
     pub(crate) fn leave(&mut self, node: usize) {
         let incarnation = self.nodes[node].incarnation;
-        self.leaving.insert(self.nodes[node].id);
+        if !self.durable {
+            self.leaving.insert(self.nodes[node].id);
+        }
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::Leave));
+    }
+
+    /// An operator asks the replica `through` to remove a member. Unlike [`Self::leave`], this also
+    /// removes a durable one.
+    pub(crate) fn remove(&mut self, node: usize, through: usize) {
+        let id = self.nodes[node].id;
+        self.leaving.insert(id);
+        let connection = self.connection();
+        let remove = AdminRequest::Remove(MemberSelector::Id(id));
+        self.request(through, connection, Request::Admin(remove));
     }
 
     /// Sets the offset of the node's wall clock.
