@@ -239,6 +239,8 @@ fn force_solo_is_refused_while_there_is_a_leader() {
     let mut world = World::new(7);
     cluster(&mut world, 3);
     check_calls(&mut world);
+    // `force-solo` loses the entries that the replica lacks, so let all catch up.
+    world.run_for(SECOND);
     for node in 0..3 {
         assert_refused(&run_admin(&mut world, node, AdminRequest::ForceSolo), "there is a leader");
     }

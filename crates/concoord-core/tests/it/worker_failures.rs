@@ -214,8 +214,8 @@ fn member_without_a_worker_does_not_prevent_skipping_a_call() {
         world.sends_poison = true;
         world.crash_on_poison = (0..3).filter(|node| *node != workerless).collect();
         world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
-        // Enough calls for some that crash workers.
-        world.add_client(200);
+        // Three calls in a hundred crash workers.
+        world.add_client(500);
         world.wait_for(60 * SECOND, World::are_clients_done);
         recover_and_check(&mut world);
     }
