@@ -38,11 +38,16 @@ pub(super) struct Received {
 
 impl Received {
     /// Passes it on, and stops this process if it is SIGTSTP.
-    pub(super) fn pass_on(self, to: Option<Pid>) {
-        if let Some(to) = to.filter(|_| !self.is_of_terminal) {
-            send(to, self.signal);
+    pub(super) fn pass_on(self, to: impl IntoIterator<Item = Pid>) {
+        if !self.is_of_terminal {
+            to.into_iter().for_each(|pid| send(pid, self.signal));
         }
         self.stop();
+    }
+
+    /// Returns whether it stops or continues a process.
+    pub(super) fn is_job_control(self) -> bool {
+        [Signal::TSTP, Signal::CONT].contains(&self.signal)
     }
 
     fn stop(self) {
@@ -88,7 +93,7 @@ impl Signals {
         loop {
             let received = self.next().await;
             received.stop();
-            if ![Signal::TSTP, Signal::CONT].contains(&received.signal) {
+            if !received.is_job_control() {
                 return received.signal;
             }
         }

@@ -86,7 +86,9 @@ pub(super) fn run(options: &Options) -> Result<u8, Failure> {
                         end(&mut command, &[], options.grace).await;
                         return Ok(Exit::Lost as u8);
                     }
-                    received.pass_on(pid_of(&command));
+                    if !received.is_job_control() {
+                        received.pass_on(pid_of(&command));
+                    }
                 }
             }
         }
@@ -134,7 +136,14 @@ impl Supervised {
     }
 
     pub(super) fn pass_on(&self, received: Received) {
-        received.pass_on(pid_of(&self.0));
+        let supervisor = pid_of(&self.0);
+        if received.is_job_control() {
+            // Bypass the supervisor. If SIGCONT reached it before it had handled SIGTSTP, it could
+            // pass them on in the wrong order, and the command would stay stopped.
+            received.pass_on(descendants().into_iter().filter(|pid| Some(*pid) != supervisor));
+        } else {
+            received.pass_on(supervisor);
+        }
     }
 
     /// Ends the command and its descendants, first by SIGTERM, and after the grace by SIGKILL.
