@@ -76,11 +76,21 @@ impl Search {
                 operation.end = dequeued.get(&item).map(|(_, end)| (*end, Answer::Nothing));
             }
         }
-        let answered = operations
+        let answered: Vec<_> = operations
             .iter()
             .filter_map(|operation| operation.end.map(|(end, _)| (*operation, end)))
             .collect();
-        operations.retain(|operation| operation.end.is_none() && !operation.call.only_reads());
+        // Omit unanswered calls that explain no reply: reads, and enqueues of items that no client
+        // received. Each of them would multiply the positions.
+        let was_received = |item| {
+            let mut answers = answered.iter().filter_map(|(operation, _)| operation.end);
+            answers.any(|(_, answer)| answer == Answer::Number(item))
+        };
+        operations.retain(|operation| match operation.call {
+            _ if operation.end.is_some() => false,
+            Call::Enqueue(item) => was_received(item),
+            call => !call.only_reads(),
+        });
         let (seen, best) = (HashSet::new(), Position::default());
         Self { answered, unanswered: operations, dequeued, seen, best }
     }

@@ -87,6 +87,16 @@ fn items_are_dequeued_once_and_in_order() {
     bad(&[items[0], items[1], dequeued(4, 1), call(Dequeue, 8, 9, Nothing)]);
 }
 
+/// A long partition leaves such a history.
+#[test]
+fn many_unanswered_enqueues_do_not_exhaust_the_search() {
+    let mut history: Vec<_> = (1..=20).map(|item| unanswered(Enqueue(item), 0)).collect();
+    history.extend([call(Enqueue(21), 1, 2, Nothing), call(Dequeue, 3, 4, Nothing)]);
+    bad(&history);
+    history.push(unanswered(Dequeue, 0));
+    good(&history);
+}
+
 #[test]
 fn two_owners_of_a_lock_are_detected() {
     let first = call(Acquire(1), 0, 1, Flag(true));
