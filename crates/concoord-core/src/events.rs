@@ -193,8 +193,8 @@ impl fmt::Display for StopReason {
             Self::Stopped => "stopped",
             Self::Left => "left the cluster",
             Self::Dismissed => {
-                "an operator removed this replica from its cluster; started again with -b, it \
-                 joins as a new one"
+                "an operator removed this replica from its cluster; to join again, delete its data \
+                 folder if it has one, and start it with -b"
             }
         })
     }
