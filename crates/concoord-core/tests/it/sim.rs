@@ -409,6 +409,7 @@ pub(crate) fn restart_all(world: &mut World) {
     world.heal();
     // Replicas that were told to stop do so before they are restarted.
     world.run_for(3 * SECOND);
+    world.time_out_leaves();
     let nodes = world.nodes();
     for node in shuffled(world, nodes) {
         restart(world, node);

@@ -86,6 +86,7 @@ struct Node {
     learner: bool,
     /// The protocol versions of the installed release.
     versions: Versions,
+    was_asked_to_stop: bool,
     pub(crate) stopped: Option<Result<StopReason, FatalError>>,
 }
 

@@ -35,6 +35,7 @@ impl World {
             served: false,
             learner: false,
             versions: Versions::SUPPORTED,
+            was_asked_to_stop: false,
             stopped: None,
         });
         at
@@ -101,7 +102,7 @@ impl World {
         });
         slot.id = id;
         slot.incarnation += 1;
-        slot.stopped = None;
+        (slot.was_asked_to_stop, slot.stopped) = (false, None);
         slot.served = false;
         slot.waiting.clear();
         // The new process is not paused.
@@ -213,7 +214,17 @@ impl World {
         if !self.durable {
             self.leaving.insert(self.nodes[node].id);
         }
+        self.nodes[node].was_asked_to_stop = true;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::Leave));
+    }
+
+    /// Ends the replicas that were asked to stop and still run. The server does so after a second.
+    pub(crate) fn time_out_leaves(&mut self) {
+        for node in self.up() {
+            if self.nodes[node].was_asked_to_stop {
+                self.crash(node, End::Killed);
+            }
+        }
     }
 
     /// An operator asks the replica `through` to remove a member. Unlike [`Self::leave`], this also
