@@ -280,8 +280,16 @@ fn change_members(cluster: &mut Cluster, random: &mut Random) {
     stop(replica);
     replica.restart();
     replica.wait_until_serving();
-    stop(cluster.replicas.last_mut().expect("it joined"));
-    cluster.replicas.pop();
+    let mut newest = cluster.replicas.pop().expect("it joined");
+    let member = newest.status().expect("it serves").replica;
+    // A durable replica would stay a member if it only stopped.
+    if member.durable {
+        run_command(cluster, &["members", "remove", &member.address.to_string()]);
+        assert!(newest.wait_for_exit().success());
+        fs::remove_dir_all(cluster.setup.data(newest.host)).expect("the folder exists");
+    } else {
+        stop(&mut newest);
+    }
 }
 
 fn kill_all(cluster: &mut Cluster, random: &mut Random) {
@@ -311,19 +319,21 @@ fn fill(cluster: &mut Cluster, host: u8, hold: Duration) {
     faulty_disk::fill(&folder);
     grow_log(cluster.setup.kind, &cluster.bootstrap());
     let replica = cluster.replica(host);
-    says(replica, before, "until there is space");
+    until("the disk is full", || has_logged(replica, before, "until there is space"));
     sleep(hold);
     let full = replica.log().len();
     faulty_disk::free(&folder);
-    says(replica, full, "the disk has space again");
+    until("the replica continues", || {
+        // After the dead timeout, the others remove it. It then deletes its files and joins again.
+        has_logged(replica, full, "the disk has space again")
+            || has_logged(replica, before, "restarts as a new member")
+    });
     restart_if_ended(replica);
 }
 
-/// Waits until the replica has logged the words after position `before`, or has ended.
-fn says(replica: &mut Replica, before: usize, words: &str) {
-    until(&format!("the log contains {words:?}"), || {
-        replica.has_ended() || replica.log().get(before..).is_some_and(|log| log.contains(words))
-    });
+/// Returns whether the replica has logged the words after position `before`, or has ended.
+fn has_logged(replica: &mut Replica, before: usize, words: &str) -> bool {
+    replica.has_ended() || replica.log().get(before..).is_some_and(|log| log.contains(words))
 }
 
 fn restart_if_ended(replica: &mut Replica) {
@@ -371,10 +381,13 @@ fn cut_power(cluster: &mut Cluster, random: &mut Random) {
 fn rotate_key(cluster: &Cluster) {
     let keys = KeyStore::load(&Credentials::find(None).path()).expect("the run has a key");
     let old = keys.ring().primary().public().id();
-    for words in [&["key", "rotate"][..], &["key", "remove", &old]] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
-        let output = command.args(words).args(["-b", &cluster.bootstrap()]).output();
-        let output = output.expect("the program runs");
-        assert!(output.status.success(), "{output:?}");
-    }
+    run_command(cluster, &["key", "rotate"]);
+    run_command(cluster, &["key", "remove", &old]);
+}
+
+fn run_command(cluster: &Cluster, words: &[&str]) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
+    let output = command.args(words).args(["-b", &cluster.bootstrap()]).output();
+    let output = output.expect("the program runs");
+    assert!(output.status.success(), "{output:?}");
 }
