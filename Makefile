@@ -7,7 +7,7 @@ help:
 	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
 	@echo 'make test-long                  make sim and make torture'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
-	@echo 'make torture                    real replicas under every fault, as root, 40 minutes'
+	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
 	@echo 'make compare-durable            the same, with all data on disk'
