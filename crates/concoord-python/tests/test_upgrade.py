@@ -339,11 +339,12 @@ def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: S
     site.start(0, "-o", "ledger.Ledger")
     with concoord.connect(site.address()) as ledger:
         ledger.add(1)
-    slow = with_migration("import time", "time.sleep(3)", source=with_set)
+    # A migration must not call `time.sleep`.
+    slow = with_migration("import select", "select.select([], [], [], 3)", source=with_set)
     with site.begin_upgrade(slow, "--timeout", "15") as upgrade:
         assert "Changing" in upgrade.stderr.readline()
         site.start(1, "-b", site.address(0))
-        assert upgrade.wait() == 0
+        assert upgrade.wait() == 0, upgrade.stderr.read()
 
 
 def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -> None:
