@@ -1,4 +1,4 @@
-"""`concoord gateway`: calls, retries, sessions, watches, and who is refused."""
+"""`concoord gateway`: calls, retries, sessions, watches, and refused requests."""
 
 from __future__ import annotations
 
