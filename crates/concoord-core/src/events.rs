@@ -65,6 +65,8 @@ pub struct Config {
 pub enum Event {
     /// A tick has passed.
     Tick,
+    /// A test has moved the clocks of all replicas forward by this time. Log time follows.
+    ClockAdvanced(Duration),
     /// A client has connected, from this host and program.
     Connected(ConnectionId, Origin),
     /// A request of a client.

@@ -29,6 +29,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::address::Address;
 use crate::base::{Base, Phase, RejoinReason};
 use crate::call::{Access, Call, ConnectionId};
 use crate::code::{Code, UpgradeId};
@@ -197,6 +198,7 @@ impl Replica {
         }
         match event {
             Event::Tick => self.tick(),
+            Event::ClockAdvanced(time) => self.base.clock.skip(time),
             Event::Connected(connection, origin) => self.requests.connected(connection, origin),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
@@ -224,18 +226,7 @@ impl Replica {
                 }
             }
             Event::SnapshotSent(id, arrived) => self.base.consensus.snapshot_sent(id, arrived),
-            Event::Welcomed(address, welcome) => {
-                let is_diverged = self.health.has_diverged();
-                self.membership.handle_welcome(
-                    &address,
-                    welcome.clone(),
-                    is_diverged,
-                    &mut self.base,
-                );
-                if self.membership.is_from_joined_cluster(&welcome) {
-                    self.upgrades.handle_welcome(&welcome, &mut self.base);
-                }
-            }
+            Event::Welcomed(address, welcome) => self.handle_welcome(&address, &welcome),
             Event::Found(addresses) => {
                 self.membership.handle_found_addresses(addresses, &mut self.base);
             }
@@ -261,6 +252,14 @@ impl Replica {
                 self.snapshots.handle_saved(index, result, &mut self.base);
             }
             Event::Leave => self.leave(),
+        }
+    }
+
+    fn handle_welcome(&mut self, address: &Address, welcome: &Welcome) {
+        let is_diverged = self.health.has_diverged();
+        self.membership.handle_welcome(address, welcome.clone(), is_diverged, &mut self.base);
+        if self.membership.is_from_joined_cluster(welcome) {
+            self.upgrades.handle_welcome(welcome, &mut self.base);
         }
     }
 
@@ -560,6 +559,14 @@ impl Replica {
             self.advance();
         }
         actions.append(&mut self.base.actions);
+    }
+
+    /// Returns the local time at which this leader needs a turn to fire the next timer of an
+    /// object. Without that turn, the timer fires at the next tick.
+    #[must_use]
+    pub fn next_timer(&self) -> Option<Duration> {
+        let due_ms = self.base.machine.due().filter(|_| self.base.is_serving_leader())?;
+        self.base.clock.local_time_of(due_ms)
     }
 
     fn advance(&mut self) {

@@ -42,6 +42,7 @@ use crate::process_watch::{ProcessWatch, own_process};
 use crate::replica_handle::ReplicaHandle;
 use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class, was_rebuilt};
 use crate::task::Task;
+use crate::test_clock::TestClock;
 use crate::worker::LoadError;
 use crate::worker_switch::WorkerSwitch;
 
@@ -221,6 +222,7 @@ struct Driver {
     audit: Rc<AuditLog>,
     metrics: Rc<Metrics>,
     started: Instant,
+    test_clock: TestClock,
     _acceptor: Task,
     _name_lookup: Option<Task>,
 }
@@ -298,6 +300,7 @@ impl Driver {
             audit: Rc::clone(&endpoint.audit),
             metrics,
             started: Instant::now(),
+            test_clock: TestClock::from_environment(),
             _acceptor: acceptor,
             _name_lookup: lookup,
         })
@@ -316,6 +319,7 @@ impl Driver {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut leave_timeout = pin!(tokio::time::sleep(Duration::MAX));
         let mut leaving = false;
+        let mut timer = None;
         // All turns use the same buffers.
         let mut events = Vec::new();
         let mut actions = Vec::new();
@@ -332,6 +336,7 @@ impl Driver {
                     self.publish();
                     self.inbox.post(Event::Tick);
                 }
+                () = sleep_until(timer) => {}
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
                     leave_timeout.set(tokio::time::sleep(LEAVE_TIMEOUT));
@@ -344,7 +349,7 @@ impl Driver {
             }
             self.collect_events().await;
             self.workers.advance();
-            self.turn(&mut events, &mut actions);
+            timer = self.turn(&mut events, &mut actions);
             maybe_abort("driver::turn");
             let mut end = None;
             for action in actions.drain(..) {
@@ -402,17 +407,23 @@ impl Driver {
         }
     }
 
-    /// Passes all pending events to the replica and collects the actions of one turn.
-    fn turn(&self, events: &mut Vec<Event>, actions: &mut Vec<Action>) {
+    /// Passes all pending events to the replica and collects the actions of one turn. Returns when
+    /// a timer needs the next turn, if that may be before the next tick.
+    fn turn(&mut self, events: &mut Vec<Event>, actions: &mut Vec<Action>) -> Option<Instant> {
         let start = Instant::now();
         self.inbox.take(events);
         self.metrics.record_events(events, start);
         let mut replica = self.replica.borrow_mut();
+        if let Some(time) = self.test_clock.take_advance() {
+            replica.step(Event::ClockAdvanced(time));
+        }
         for event in events.drain(..) {
             replica.step(event);
         }
-        replica.turn(self.started.elapsed(), wall_ms(), actions);
+        let now = self.started.elapsed();
+        replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
+        replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
     }
 
     /// Performs an action of the replica. Messages are only queued: they are sent at the end of the
@@ -526,6 +537,14 @@ async fn look_up(names: Bootstrap, replica: ReplicaHandle, inbox: Inbox) {
         while replica.has_leader() {
             tokio::time::sleep(LOOK_UP_PAUSE).await;
         }
+    }
+}
+
+/// Sleeps until `deadline`. Without one, it never returns.
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -41,6 +41,7 @@ mod replica_handle;
 mod snapshot_transfer;
 pub mod storage;
 mod task;
+mod test_clock;
 mod worker;
 mod worker_switch;
 

@@ -109,6 +109,17 @@ impl Clock {
         }
     }
 
+    /// Moves the log time of a leader forward at once.
+    pub(crate) fn skip(&mut self, time: Duration) {
+        self.leading.start_ms = self.leading.start_ms.saturating_add(millis(time));
+    }
+
+    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has.
+    pub(crate) fn local_time_of(&self, log_ms: u64) -> Option<Duration> {
+        let remaining_ms = log_ms.saturating_sub(self.leading.log_time(self.now));
+        (remaining_ms > 0).then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
+    }
+
     /// Whether this leader must propose an entry that brings log time to the objects. `timer` is
     /// when the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied
     /// entry and of one that is proposed now.
@@ -157,6 +168,17 @@ mod tests {
         assert_eq!(log_time(&mut clock, 1, 40), 240);
         // Another replica led meanwhile.
         assert_eq!(log_time(&mut clock, 3, 1_000), 1_000);
+    }
+
+    #[test]
+    fn skipped_time_brings_timers_closer() {
+        let mut clock = clock_at(100);
+        assert_eq!(log_time(&mut clock, 1, 40), 40);
+        assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(1_100)));
+        clock.skip(Duration::from_millis(990));
+        assert_eq!(log_time(&mut clock, 1, 40), 1_030);
+        assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(110)));
+        assert_eq!(clock.local_time_of(1_030), None, "this timer is due");
     }
 
     #[test]

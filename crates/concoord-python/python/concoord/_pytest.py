@@ -28,7 +28,7 @@ def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
     """
     with contextlib.ExitStack() as clusters:
 
-        def start(cls: str | type, size: int = 3, **options: Any) -> Cluster:
+        def start(cls: str | type | list[str | type], size: int = 3, **options: Any) -> Cluster:
             return clusters.enter_context(Cluster(size, cls, **options))
 
         yield start

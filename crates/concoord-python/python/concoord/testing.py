@@ -14,8 +14,10 @@ test.
 from __future__ import annotations
 
 import contextlib
+import datetime
 import itertools
 import json
+import math
 import os
 import re
 import select
@@ -30,6 +32,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord._interface import module_name
+from concoord._proxy import Proxy
+from concoord.proxy import Counter
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -44,6 +48,9 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 
 _PROGRAM = (sys.executable, str(Path(__file__).with_name("__main__.py")))
 """The `concoord` command. With `-m`, Python would import from the current folder first."""
+
+_CLOCK = "clock"
+"""The file that tells the replicas how many milliseconds their clocks are ahead."""
 
 _HOSTS = itertools.count()
 _POLL_SECONDS = 0.05
@@ -107,13 +114,17 @@ class Replica:
     def _launch(self) -> None:
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(  # noqa: S603 - the command of this package
-                self._command(), stdout=subprocess.PIPE, stderr=log, env=_environment()
+                self._command(),
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=_environment(clock=self._data.parent.with_name(_CLOCK)),
             )
 
     def _command(self) -> list[str]:
         cluster = self._cluster
         others = [each.address for each in cluster.replicas if each is not self and each.alive]
         command = [*_PROGRAM, "replica", "-o", cluster.object]
+        command += [word for name in cluster.other_classes for word in ("-o", name)]
         command += ["-a", self.host, "-p", str(self._port), *cluster.options]
         if cluster.separate_hosts:
             command += ["--peer-death", "none"]
@@ -162,7 +173,7 @@ class Replica:
 
 
 class Cluster:
-    """A cluster of replicas that host one class, as processes on this host.
+    """A cluster of replicas, as processes on this host.
 
     The `with` statement starts the replicas. Each has its own loopback address. The end of the
     block kills them.
@@ -171,7 +182,7 @@ class Cluster:
     def __init__(
         self,
         size: int = 3,
-        object: str | type = COUNTER,  # noqa: A002 - the name of the option `-o`
+        object: str | type | Sequence[str | type] = COUNTER,  # noqa: A002 - the name of the option `-o`
         *,
         durable: bool = False,
         separate_hosts: bool = False,
@@ -180,8 +191,8 @@ class Cluster:
     ) -> None:
         """Configure a cluster of `size` replicas that host `object`.
 
-        `object` is a class or its dotted name. The replicas can import what this process can
-        import. All built-in classes are available, too.
+        `object` is a class or its dotted name, or a list of several. The replicas can import what
+        this process can import. All built-in classes are available, too.
 
         - `durable`: the replicas persist their state, and have it again after a `restart`.
         - `separate_hosts`: a replica can't detect that the process of another one has ended, as if
@@ -192,9 +203,8 @@ class Cluster:
         if size < 1:
             message = "a cluster needs at least one replica"
             raise ValueError(message)
-        if isinstance(object, type):
-            object = f"{module_name(object)}.{object.__qualname__}"  # noqa: A001 - as above
-        self.object = object
+        classes = [object] if isinstance(object, str | type) else object
+        self.object, *self.other_classes = map(_class_name, classes)
         self.size = size
         self.durable = durable
         self.separate_hosts = separate_hosts
@@ -202,6 +212,8 @@ class Cluster:
         self.timeout = timeout
         self.replicas: list[Replica] = []
         self._files = contextlib.ExitStack()
+        self._folder = Path()
+        self._advanced_ms = 0
         self._nft_table = ""
 
     @property
@@ -245,6 +257,27 @@ class Cluster:
         for replica in self.replicas:
             replica._await_serving()  # noqa: SLF001 - as above
 
+    def advance(
+        self, seconds: float = 0, *, minutes: float = 0, hours: float = 0, days: float = 0
+    ) -> None:
+        """Move the time of the cluster forward at once, as in `advance(hours=1)`.
+
+        Leases and timeouts end, timers and schedules fire, and hosted objects see the new time.
+        Sessions do not end: they expire by the real time for which a client is silent. The clock of
+        this process does not change. The cluster must be able to serve calls.
+        """
+        step = datetime.timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
+        if step < datetime.timedelta(0):
+            message = "the time of a cluster can't go back"
+            raise ValueError(message)
+        with Counter(self.address, self.timeout, name=__name__) as counter:
+            # Only a leader advances log time, so wait until there is one.
+            counter.increment(0)
+            self._advanced_ms += math.ceil(step / datetime.timedelta(milliseconds=1))
+            (self._folder / _CLOCK).write_text(str(self._advanced_ms))
+            # The timers that are due now fire before this call.
+            counter.increment(0)
+
     def partition(self, *groups: Iterable[int]) -> None:
         """Drop all packets between groups of replicas, as in `partition([0], [1, 2])`.
 
@@ -267,9 +300,9 @@ class Cluster:
     def __enter__(self) -> Self:
         """Start the replicas, and wait until all of them serve."""
         try:
-            files = Path(self._files.enter_context(_folder()))
+            self._folder = Path(self._files.enter_context(_folder()))
             for index in range(self.size):
-                self._add(files / str(index))
+                self._add(self._folder / str(index))
         except BaseException:
             self._close()
             raise
@@ -307,14 +340,27 @@ class Cluster:
         return f"<Cluster of {self.object}: {self.replicas}>"
 
 
+def _class_name(cls: str | type) -> str:
+    """Return the name that `-o` takes. A proxy class stands for the class of its object."""
+    if isinstance(cls, str):
+        return cls
+    return cls._class if issubclass(cls, Proxy) else f"{module_name(cls)}.{cls.__qualname__}"
+
+
 def _folder() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="concoord-", ignore_cleanup_errors=True)
 
 
-def _environment() -> dict[str, str]:
+def _environment(clock: Path) -> dict[str, str]:
     path = os.pathsep.join(str(Path(each).absolute()) for each in sys.path)
-    # The packet filter of `partition` would not affect Unix sockets.
-    return {**os.environ, "PYTHONPATH": path, CHECK_READONLY: "1", "CONCOORD_FORCE_TLS": "1"}
+    return {
+        **os.environ,
+        "PYTHONPATH": path,
+        CHECK_READONLY: "1",
+        "CONCOORD_TEST_CLOCK": str(clock),
+        # The packet filter of `partition` would not affect Unix sockets.
+        "CONCOORD_FORCE_TLS": "1",
+    }
 
 
 def _free_host() -> str:

@@ -1,0 +1,37 @@
+//! The clock of a test cluster, which `Cluster.advance` of the Python package moves forward.
+//!
+//! The variable `CONCOORD_TEST_CLOCK` names a file that all replicas of the cluster share. It
+//! contains how many milliseconds they are ahead of their host. Each replica reads the file at the
+//! start of each turn. So a call that is sent after a change of the file sees the new time.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{env, fs};
+
+/// How far the clock of this replica is ahead. Outside of test clusters, that is always zero.
+pub(crate) struct TestClock {
+    file: Option<PathBuf>,
+    offset_ms: u64,
+}
+
+impl TestClock {
+    pub(crate) fn from_environment() -> Self {
+        let file = env::var_os("CONCOORD_TEST_CLOCK").map(PathBuf::from);
+        let mut clock = Self { file, offset_ms: 0 };
+        // Log time already contains the advances before the start of this replica.
+        clock.take_advance();
+        clock
+    }
+
+    /// Reads the file. Returns how far the clock has moved since the last call, if it has.
+    pub(crate) fn take_advance(&mut self) -> Option<Duration> {
+        let offset_ms: u64 = fs::read_to_string(self.file.as_ref()?).ok()?.parse().ok()?;
+        let advance_ms = offset_ms.checked_sub(self.offset_ms).filter(|ms| *ms > 0)?;
+        self.offset_ms = offset_ms;
+        Some(Duration::from_millis(advance_ms))
+    }
+
+    pub(crate) const fn offset_ms(&self) -> u64 {
+        self.offset_ms
+    }
+}
