@@ -607,8 +607,8 @@ impl Machine {
 /// Returns the refusal of a call to an unknown class.
 pub(crate) fn unknown(object: &ObjectName) -> Refusal {
     Refusal::NoSuchObject(format!(
-        "the cluster hosts no objects of {}: replicas are started with -o for each class that \
-         does not come with ConCoord",
+        "the cluster hosts no objects of {}: name each Python class with -o when you create the \
+         cluster",
         object.class.chars().take(64).collect::<String>()
     ))
 }

@@ -28,7 +28,7 @@ from concoord._proxy import (
     text,
 )
 from concoord._session import Session
-from concoord._waits import call_later, cancel_later, wake
+from concoord._waits import call_later, cancel_later, log_time, wake
 
 __all__ = [
     "AsyncProxy",
@@ -44,6 +44,7 @@ __all__ = [
     "close",
     "connect",
     "holders",
+    "log_time",
     "proxy_for",
     "readonly",
     "text",

@@ -261,6 +261,11 @@ class Waits:
         del self._timers[at]
         return True
 
+    def log_time(self) -> float:
+        """Return the log time of the current entry, in seconds."""
+        self._check_may_change("log_time")
+        return self.clock / 1000
+
     def wake_at(self) -> int | None:
         """Return when the next timer is due, or `None`."""
         return self._timers[0].due if self._timers else None
@@ -350,6 +355,16 @@ def call_later(seconds: float, method: str, /, *args: Any, **kwargs: Any) -> int
 def cancel_later(number: int, /) -> bool:
     """Cancel a call that `call_later` set. Return False if it was already made or cancelled."""
     return _current.stop_timer(number)
+
+
+def log_time() -> float:
+    """Return the seconds on the clock that `call_later` uses. Use it to measure durations.
+
+    Unlike `time.time()`, it does not jump when the clock of a host is set, and it stands still
+    while there is no leader. So it never runs faster than real time. It raises `RuntimeError` in
+    read-only methods.
+    """
+    return _current.log_time()
 
 
 def wake(command: Command, value: Any = True, /) -> bool:

@@ -29,6 +29,7 @@ __all__ = [
     "NonDeterministicError",
     "ObjectCrashedError",
     "ObjectRemovedError",
+    "RateLimitedError",
     "RefusedError",
     "RemoteError",
     "ResultTooLargeError",
@@ -114,6 +115,18 @@ class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error
 
 class LimitError(ConcoordError, ValueError):
     """The object exists, and was created with another limit."""
+
+
+class RateLimitedError(ConcoordError):
+    """A `RateLimiter` did not grant the request within its timeout.
+
+    `retry_after` is the number of seconds after which it would, unless other requests come first.
+    """
+
+    def __init__(self, message: str = "", retry_after: float = 0) -> None:
+        """Create the exception with a message and the time to wait."""
+        super().__init__(message)
+        self.retry_after = retry_after
 
 
 class CallCancelledError(RefusedError):

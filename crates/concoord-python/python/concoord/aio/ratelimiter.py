@@ -1,0 +1,63 @@
+"""The asyncio proxy of a `RateLimiter`."""
+
+from __future__ import annotations
+
+import functools
+import time
+from typing import TYPE_CHECKING
+
+from concoord._aio import Proxy
+from concoord.object.ratelimiter import check_limit
+from concoord.proxy.ratelimiter import LATE_SECONDS
+
+if TYPE_CHECKING:
+    from concoord._session import Session
+
+__all__ = ["RateLimiter"]
+
+
+class RateLimiter(Proxy):
+    """`concoord.proxy.ratelimiter.RateLimiter` for asyncio: `async with limiter:`."""
+
+    __slots__ = ("_limit",)
+
+    _class = "concoord.object.ratelimiter.RateLimiter"
+
+    def __init__(
+        self,
+        bootstrap: str = "",
+        timeout: float = 60,
+        name: str = "",
+        session: Session | Proxy | None = None,
+        *,
+        rate: float,
+        per: float = 1,
+        burst: int = 1,
+    ) -> None:
+        """Allow each key `rate` units in `per` seconds, and `burst` units at once."""
+        check_limit(rate, per, burst)
+        super().__init__(bootstrap, timeout, name, session)
+        self._limit = {"rate": rate, "per": per, "burst": burst}
+
+    async def acquire(
+        self,
+        key: str | int = "",
+        *,
+        cost: int = 1,
+        timeout: float | None = None,
+    ) -> float:
+        """Wait until the limit of `key` allows `cost` units. Return the time of the grant."""
+        request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
+        start = time.monotonic()
+        granted: float = await request(timeout=timeout)
+        waited = time.monotonic() - start
+        if waited > LATE_SECONDS and await self._call("now") - granted > LATE_SECONDS:
+            granted = await request(timeout=timeout and max(0, timeout - waited))
+        return granted
+
+    async def __aenter__(self) -> float:
+        """Acquire one unit of the default key."""
+        return await self.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        """Do nothing: the proxy stays open."""

@@ -1,0 +1,204 @@
+"""A rate limiter for any number of keys.
+
+This is an ordinary hosted class: `concoord replica -o concoord.object.ratelimiter.RateLimiter`.
+Programs use it through `concoord.proxy.ratelimiter.RateLimiter`.
+
+It implements the generic cell rate algorithm (GCRA), which stores one number for each key: the
+theoretical arrival time (TAT). Each granted unit moves the TAT one interval (`per / rate`) into the
+future. A request is granted if the TAT then lies at most `burst` intervals after the present. A key
+whose TAT has passed needs no state.
+
+Each request contains its limit, so the object has no configuration. All times are nanoseconds of
+log time, which never runs faster than real time.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import time
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+import concoord
+from concoord.exception import BlockingReturn, RateLimitedError
+
+if TYPE_CHECKING:
+    from concoord._waits import Command
+
+NS_PER_SECOND = 1_000_000_000
+
+SWEEP_SECONDS = 60
+"""How often the object deletes the keys whose TAT has passed."""
+
+
+@dataclasses.dataclass
+class Request:
+    """A call of `acquire`."""
+
+    cost_ns: int
+    """How far a grant moves the TAT."""
+    burst_ns: int
+    """How far the TAT may lie after the present."""
+    timer: int | None = None
+    """The timer of its timeout."""
+
+
+@dataclasses.dataclass
+class WaitQueue:
+    """The parked calls of one key, in order."""
+
+    requests: OrderedDict[Command, Request] = dataclasses.field(default_factory=OrderedDict)
+    cost_ns: int = 0
+    """The sum of their costs."""
+    timer: int | None = None
+    """The timer that grants the first one."""
+
+
+class RateLimiter:
+    """The TAT of each key, and the calls that wait."""
+
+    def __init__(self) -> None:
+        """Start without keys."""
+        self.tats: dict[str | int, int] = {}
+        self.queues: dict[str | int, WaitQueue] = {}
+        self.keys_of_waiters: dict[Command, str | int] = {}
+
+    def acquire(
+        self,
+        key: str | int,
+        rate: float,
+        per: float = 1,
+        burst: int = 1,
+        cost: int = 1,
+        timeout: float | None = None,
+        *,
+        _concoord_command: Command,
+    ) -> float:
+        """Wait until the limit of `key` allows `cost` units. Return the time of day of the grant.
+
+        Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would be longer.
+        """
+        check_limit(rate, per, burst)
+        _check_request(key, burst, cost, timeout)
+        interval_ns = math.ceil(per * NS_PER_SECOND / rate)
+        request = Request(cost * interval_ns, burst * interval_ns)
+
+        # A request never overtakes a waiting one.
+        queue = self.queues.get(key)
+        wait_ns = self._wait_ns(key, request, queue.cost_ns if queue else 0)
+        if not queue and wait_ns == 0:
+            return self._grant(key, request)
+        if timeout is not None and (timeout == 0 or wait_ns > timeout * NS_PER_SECOND):
+            raise _limited(key, wait_ns)
+
+        if timeout is not None:
+            request.timer = concoord.call_later(timeout, "_expire", _concoord_command)
+        queue = self.queues.setdefault(key, WaitQueue())
+        queue.requests[_concoord_command] = request
+        queue.cost_ns += request.cost_ns
+        self.keys_of_waiters[_concoord_command] = key
+        if len(queue.requests) == 1:
+            self._dispatch(key)
+        raise BlockingReturn
+
+    def now(self) -> float:
+        """Return the time of day, so that a client can find out how old its grant is."""
+        return time.time()
+
+    @concoord.readonly
+    def __str__(self) -> str:
+        """Describe the state in one line."""
+        return f"{len(self.tats)} keys, {len(self.keys_of_waiters)} waiting"
+
+    def __concoord_cancelled__(self, command: Command) -> None:
+        """Forget a waiter that has stopped waiting. It has used nothing of the limit."""
+        self._dispatch(self._remove(command))
+
+    def __concoord_lost__(self, session: int) -> None:
+        """Forget the waiters of a session."""
+        lost = [each for each in self.keys_of_waiters if each.client.session == session]
+        for key in dict.fromkeys([self._remove(command) for command in lost]):
+            self._dispatch(key)
+
+    def _wait_ns(self, key: str | int, request: Request, queued_ns: int = 0) -> int:
+        """Return how long a request must wait behind others whose costs are `queued_ns`."""
+        ahead_ns = max(0, self.tats.get(key, 0) - _now_ns())
+        return max(0, ahead_ns + queued_ns + request.cost_ns - request.burst_ns)
+
+    def _grant(self, key: str | int, request: Request) -> float:
+        if not self.tats:
+            concoord.call_later(SWEEP_SECONDS, "_sweep")
+        self.tats[key] = max(self.tats.get(key, 0), _now_ns()) + request.cost_ns
+        return time.time()
+
+    def _dispatch(self, key: str | int) -> None:
+        """Grant the waiting requests that the limit allows. Set a timer for the next one."""
+        queue = self.queues[key]
+        if queue.timer is not None:
+            concoord.cancel_later(queue.timer)
+        while queue.requests:
+            command, request = next(iter(queue.requests.items()))
+            if wait_ns := self._wait_ns(key, request):
+                queue.timer = concoord.call_later(wait_ns / NS_PER_SECOND, "_dispatch", key)
+                return
+            self._remove(command)
+            concoord.wake(command, self._grant(key, request))
+        del self.queues[key]
+
+    def _expire(self, command: Command) -> None:
+        key = self.keys_of_waiters[command]
+        queue = self.queues[key]
+        request = queue.requests[command]
+        self._remove(command)
+        concoord.wake(command, _limited(key, self._wait_ns(key, request, queue.cost_ns)))
+        self._dispatch(key)
+
+    def _remove(self, command: Command) -> str | int:
+        """Remove a request from its queue, and return its key."""
+        key = self.keys_of_waiters.pop(command)
+        queue = self.queues[key]
+        request = queue.requests.pop(command)
+        queue.cost_ns -= request.cost_ns
+        if request.timer is not None:
+            concoord.cancel_later(request.timer)
+        return key
+
+    def _sweep(self) -> None:
+        now_ns = _now_ns()
+        self.tats = {key: tat for key, tat in self.tats.items() if tat > now_ns}
+        if self.tats:
+            concoord.call_later(SWEEP_SECONDS, "_sweep")
+
+
+def check_limit(rate: float, per: float, burst: int) -> None:
+    """Raise `ValueError` unless the arguments describe a limit."""
+    for name, value in ("rate", rate), ("per", per), ("burst", burst):
+        if not isinstance(value, int | float) or not 1e-9 <= value <= 1e12:
+            message = f"{name} must be a positive number up to 1e12, not {value!r}"
+            raise ValueError(message)
+    if not isinstance(burst, int):
+        message = f"burst must be an int, not {burst!r}"
+        raise ValueError(message)
+
+
+def _check_request(key: str | int, burst: int, cost: int, timeout: float | None) -> None:
+    if not isinstance(key, str | int):
+        message = f"a key is a str or an int, not {type(key).__name__}"
+        raise TypeError(message)
+    if not isinstance(cost, int) or not 1 <= cost <= burst:
+        message = f"cost must be an int between 1 and burst ({burst}), not {cost!r}"
+        raise ValueError(message)
+    if timeout is not None and not (isinstance(timeout, int | float) and 0 <= timeout <= 1e9):
+        message = f"timeout must be between 0 and 1e9 seconds, not {timeout!r}"
+        raise ValueError(message)
+
+
+def _limited(key: str | int, wait_ns: int) -> RateLimitedError:
+    seconds = wait_ns / NS_PER_SECOND
+    limit = "the rate limit" if key == "" else f"the rate limit of {key!r}"
+    return RateLimitedError(f"{limit} is reached: try again in {seconds:.3f} s", seconds)
+
+
+def _now_ns() -> int:
+    return round(concoord.log_time() * 1000) * 1_000_000

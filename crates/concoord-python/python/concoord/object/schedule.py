@@ -1,0 +1,227 @@
+"""A schedule, which gives each due time of a job to one client.
+
+This is an ordinary hosted class: `concoord replica -o concoord.object.schedule.Schedule`. Programs
+use it through `concoord.proxy.schedule.Schedule`.
+
+The object never computes a due time. Clients do, and pass it as an argument, so it is in the log.
+Replicas therefore agree even if their time zone data differs. The object stores the rule only to
+pass it to the clients.
+
+The object has one due time, and at most one client holds it:
+
+1. `define` sets the rule and the first due time.
+2. `take` waits until that time, and returns it with a new fencing token.
+3. `complete` replaces it by the next due time.
+4. If the holder calls `release` or its session ends, the next waiter gets the same due time.
+
+All times are milliseconds since 1970.
+"""
+
+from __future__ import annotations
+
+import datetime
+import math
+import time
+from typing import TYPE_CHECKING, Any
+
+import concoord
+from concoord.exception import BlockingReturn
+
+if TYPE_CHECKING:
+    from concoord._waits import Client, Command
+
+CHECK_INTERVAL_MS = 10_000
+"""How often the object checks the time of day while clients wait.
+
+Timers use log time, which stands still without a leader. One long timer would fire late.
+"""
+
+TIME_MAX_MS = 250_000_000_000_000
+"""The latest due time, in the year 9892. Python can't represent dates after the year 9999."""
+
+
+class Schedule:
+    """The due times of one job, and the clients that wait for them."""
+
+    def __init__(self) -> None:
+        """Start without a rule."""
+        self.rule: dict[str, Any] | None = None
+        self.due_ms = 0
+        self.attempts = 0
+        """How often `due_ms` was given out."""
+        self.retry_ms = 0
+        """The earliest time of the next attempt."""
+        self.given_ms = 0
+        """The latest due time that was given out."""
+        self.new_rule_due_ms: int | None = None
+        """The first due time of a rule that was defined during the current run."""
+        self.holder: Client | None = None
+        self.token = 0
+        self.waiters: dict[Command, int | None] = {}
+        """The parked calls of `take` in order, each with the timer of its timeout."""
+        self.timer: int | None = None
+
+    def now(self) -> int:
+        """Return the time of the cluster. A read-only method would return that of the last call."""
+        return _now_ms()
+
+    def define(self, rule: dict[str, Any], first_due_ms: int) -> bool:
+        """Set the rule, unless the schedule has it already.
+
+        Return False, and change nothing, unless `first_due_ms` is later than all due times that
+        were given out.
+        """
+        if not isinstance(rule, dict):
+            message = f"a rule is a dict, not {type(rule).__name__}"
+            raise TypeError(message)
+        _check_time(first_due_ms, after_ms=0)
+        if rule == self.rule:
+            return True
+        if first_due_ms <= self.given_ms:
+            return False
+        self.rule = rule
+        if self.attempts:
+            self.new_rule_due_ms = first_due_ms
+        else:
+            self.due_ms = first_due_ms
+        self._dispatch()
+        return True
+
+    def take(self, timeout: float | None, _concoord_command: Command) -> dict[str, Any] | None:
+        """Wait for the due time, and return the run. Return None after `timeout` seconds.
+
+        If the caller still holds a run, this releases it first.
+        """
+        if timeout is not None:
+            _check_seconds("timeout", timeout)
+        self.abandon(_concoord_command)
+        if not self.waiters and self._remaining_ms() == 0:
+            return self._give_to(_concoord_command.client)
+        if timeout == 0:
+            return None
+        self.waiters[_concoord_command] = (
+            None if timeout is None else concoord.call_later(timeout, "_expire", _concoord_command)
+        )
+        self._dispatch()
+        raise BlockingReturn
+
+    def complete(self, token: int, next_due_ms: int) -> bool:
+        """End the run, and set the next due time. Return False if the token is no longer valid."""
+        if not self._is_valid(token):
+            return False
+        _check_time(next_due_ms, after_ms=self.due_ms)
+        self.due_ms = self.new_rule_due_ms or next_due_ms
+        self.holder, self.attempts, self.new_rule_due_ms = None, 0, None
+        self._dispatch()
+        return True
+
+    def release(self, token: int, delay: float = 0) -> bool:
+        """Give the run out again after `delay` seconds. Return False as `complete` does."""
+        _check_seconds("delay", delay)
+        if not self._is_valid(token):
+            return False
+        self.holder, self.retry_ms = None, _now_ms() + math.ceil(delay * 1000)
+        self._dispatch()
+        return True
+
+    def abandon(self, _concoord_command: Command) -> None:
+        """Release the caller's run, if it has one. It may have missed the reply of `take`."""
+        if self.holder == _concoord_command.client:
+            self.release(self.token)
+
+    @concoord.readonly
+    def status(self) -> dict[str, Any]:
+        """Return the rule, the due time and its attempts, and the number of waiters."""
+        return {
+            "rule": self.rule,
+            "due_ms": self.due_ms or None,
+            "attempts": self.attempts,
+            "waiters": len(self.waiters),
+        }
+
+    @concoord.readonly
+    def __str__(self) -> str:
+        """Describe the state in one line."""
+        if self.rule is None:
+            return "no rule"
+        due = datetime.datetime.fromtimestamp(self.due_ms / 1000, datetime.timezone.utc)
+        state = f"attempt {self.attempts} is running" if self.holder else "not running"
+        return f"due {due:%Y-%m-%d %H:%M:%S} UTC, {state}, {len(self.waiters)} waiting"
+
+    def __concoord_cancelled__(self, command: Command) -> None:
+        """Forget a waiter that has stopped waiting."""
+        self._remove(command)
+        self._dispatch()
+
+    def __concoord_lost__(self, session: int) -> None:
+        """Forget the waiters of a session, and release its run."""
+        for command in [each for each in self.waiters if each.client.session == session]:
+            self._remove(command)
+        if self.holder and self.holder.session == session:
+            self.holder = None
+        self._dispatch()
+
+    def _dispatch(self) -> None:
+        """Give the run to the first waiter if it is due. Otherwise set a timer."""
+        if self.timer is not None:
+            concoord.cancel_later(self.timer)
+            self.timer = None
+        remaining_ms = self._remaining_ms()
+        if remaining_ms is None or not self.waiters:
+            return
+        if remaining_ms == 0:
+            first = next(iter(self.waiters))
+            self._remove(first)
+            concoord.wake(first, self._give_to(first.client))
+        else:
+            # All schedules check at the same times, so that one log entry serves them all.
+            check_ms = CHECK_INTERVAL_MS - _now_ms() % CHECK_INTERVAL_MS
+            self.timer = concoord.call_later(min(remaining_ms, check_ms) / 1000, "_dispatch")
+
+    def _remaining_ms(self) -> int | None:
+        """Return the time until the run is due; None without a rule, or while it is held."""
+        if self.rule is None or self.holder:
+            return None
+        return max(0, max(self.due_ms, self.retry_ms) - _now_ms())
+
+    def _give_to(self, client: Client) -> dict[str, Any]:
+        self.holder, self.given_ms = client, self.due_ms
+        self.attempts += 1
+        # Tokens start from the time, so they also grow if the object is removed and created again.
+        self.token = max(self.token + 1, _now_ms() * 1000)
+        return {
+            "rule": self.rule,
+            "due_ms": self.due_ms,
+            "now_ms": _now_ms(),
+            "token": self.token,
+            "attempt": self.attempts,
+        }
+
+    def _is_valid(self, token: int) -> bool:
+        return self.holder is not None and token == self.token
+
+    def _expire(self, command: Command) -> None:
+        self._remove(command)
+        concoord.wake(command, None)
+        self._dispatch()
+
+    def _remove(self, command: Command) -> None:
+        timer = self.waiters.pop(command, None)
+        if timer is not None:
+            concoord.cancel_later(timer)
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _check_time(time_ms: int, after_ms: int) -> None:
+    if not isinstance(time_ms, int) or not after_ms < time_ms <= TIME_MAX_MS:
+        message = f"a due time is milliseconds since 1970, later than {after_ms}: got {time_ms!r}"
+        raise ValueError(message)
+
+
+def _check_seconds(name: str, seconds: float) -> None:
+    if not isinstance(seconds, int | float) or not 0 <= seconds <= 1e9:
+        message = f"{name} must be between 0 and 1e9 seconds, not {seconds!r}"
+        raise ValueError(message)

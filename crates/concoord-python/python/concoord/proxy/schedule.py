@@ -1,0 +1,271 @@
+"""The proxy of a `Schedule`. It computes the due times, and the replicas give them out."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import datetime
+import logging
+import time
+import zoneinfo
+from typing import TYPE_CHECKING, Any, overload
+
+from concoord._later import Call, hub
+from concoord._proxy import Proxy
+from concoord.exception import (
+    CallTimeoutError,
+    ClosedError,
+    ConcoordError,
+    LockLost,
+    SessionExpiredError,
+    UnreachableError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from typing_extensions import Self
+
+    from concoord._session import Session
+
+__all__ = ["Run", "Schedule"]
+
+_RECONNECT_SECONDS = 1
+"""How long `run_forever` waits after it has lost contact with the cluster."""
+
+_log = logging.getLogger("concoord.schedule")
+
+
+class Schedule(Proxy):
+    """A job that runs at certain times, on one of any number of clients.
+
+    >>> report = Schedule("127.0.0.1:14000", name="report", cron="0 3 * * *")
+    >>> report.run_forever(lambda run: print("report for", run.due))
+
+    Each due time goes to one client. If that client dies before it completes the run, another one
+    gets the same due time. The next due time waits until then.
+
+    The replicas must host the class: `-o concoord.object.schedule.Schedule`.
+    """
+
+    __slots__ = ()
+
+    _class = "concoord.object.schedule.Schedule"
+
+    def __init__(
+        self,
+        bootstrap: str = "",
+        timeout: float = 60,
+        name: str = "",
+        session: Session | None = None,
+        *,
+        every: float | datetime.timedelta | None = None,
+        cron: str | None = None,
+        timezone: str = "UTC",
+        catch_up: bool = True,
+    ) -> None:
+        """Connect to the replicas, as `Proxy` does, and set the rule of the schedule.
+
+        - `every`: an interval, as seconds or a `timedelta`. The due times are its multiples since
+          1970, so `every=3600` is due at each full hour of UTC.
+        - `cron`: an expression such as `"30 3 * * MON-FRI"`. It needs the package `cronsim`.
+        - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
+        - `catch_up`: whether each missed due time gets a run. Otherwise one late run replaces all.
+
+        A rule that differs from the schedule's replaces it. Without `every` and `cron`, the proxy
+        uses the rule that another one has set.
+        """
+        rule = _Rule.from_arguments(every, cron, timezone, catch_up=catch_up)
+        super().__init__(bootstrap, timeout, name, session)
+        # Repeat if a later due time of the old rule was given out between the two calls.
+        while rule and not self._call("define", vars(rule), rule.after(self._call("now"))):
+            pass
+
+    @overload
+    def take(self, timeout: None = None) -> Run: ...
+    @overload
+    def take(self, timeout: float) -> Run | None: ...
+    def take(self, timeout: float | None = None) -> Run | None:
+        """Wait until this thread gets a due time. Return None after `timeout` seconds.
+
+        Waiting clients get due times in turn. If this thread still holds a run of the schedule,
+        that one is released first.
+        """
+        try:
+            reply = self._call("take", timeout)
+            return None if reply is None else Run(self, reply)
+        except BaseException:
+            # The cluster may have given out the run. Do not wait for the reply: this may be Ctrl-C.
+            with contextlib.suppress(ConcoordError):
+                hub().start(self._client, [Call("abandon", (), {})])
+            raise
+
+    def run_forever(
+        self, job: Callable[[Run], object], *, attempts: int = 3, retry_delay: float = 10
+    ) -> None:
+        """Call `job(run)` for each due time that this thread gets, until the proxy is closed.
+
+        If `job` raises an exception, the run is given out again after `retry_delay` seconds. If it
+        has had `attempts` attempts, the schedule continues with the next due time instead. Such
+        failures, and the loss of contact with the cluster, are logged to `concoord.schedule`.
+        """
+        while True:
+            try:
+                with self.take() as run:
+                    self._attempt(job, run, attempts, retry_delay)
+            except ClosedError:
+                return
+            except LockLost as error:
+                _log.warning("%s", error)
+            except (CallTimeoutError, SessionExpiredError, UnreachableError) as error:
+                _log.warning("%r will try again: %s", self, error)
+                time.sleep(_RECONNECT_SECONDS)
+
+    def _attempt(self, job: Callable[[Run], object], run: Run, attempts: int, delay: float) -> None:
+        try:
+            job(run)
+        except Exception:
+            if run.attempt < attempts:
+                _log.exception("%r failed, and will be tried again in %s s", run, delay)
+                run.release(delay)
+            else:
+                _log.exception("%r failed, and will not be tried again", run)
+
+    def next_due(self) -> datetime.datetime | None:
+        """Return the earliest due time that is not completed. Return None if there is no rule."""
+        status = self._call("status")
+        return _Rule(**status["rule"]).to_datetime(status["due_ms"]) if status["rule"] else None
+
+
+class Run:
+    """One attempt at a due time.
+
+    The end of a `with` block completes the run. If the block raises an exception, the run is
+    released instead.
+    """
+
+    due: datetime.datetime
+    """The due time, in the time zone of the schedule. It is the same for all attempts."""
+    token: int
+    """The fencing token. It is greater than those of all earlier runs of this schedule."""
+    attempt: int
+    """How often this due time was given out, including this run."""
+
+    def __init__(self, schedule: Schedule, reply: dict[str, Any]) -> None:
+        """Decode the reply of the replicas. Programs get runs from `Schedule.take`."""
+        rule = _Rule(**reply["rule"])
+        self.due = rule.to_datetime(reply["due_ms"])
+        self.token = reply["token"]
+        self.attempt = reply["attempt"]
+        self._next_due_ms = rule.after(reply["due_ms" if rule.catch_up else "now_ms"])
+        self._client = schedule._client  # noqa: SLF001 - of this module
+        self._has_ended = False
+
+    def complete(self) -> None:
+        """Record that the job is done. The schedule continues with its next due time.
+
+        Raise `LockLost` if this client has lost the run, so that another one gets it.
+        """
+        self._end("complete", self._next_due_ms)
+
+    def release(self, delay: float = 0) -> None:
+        """Give the due time out again after `delay` seconds. It may raise `LockLost`, too."""
+        self._end("release", delay)
+
+    def _end(self, method: str, argument: float) -> None:
+        if self._has_ended:
+            return
+        try:
+            is_valid = self._client.call(method, self.token, argument)
+        except SessionExpiredError as error:
+            message = f"{self!r} may be given out again: the session of this client has ended"
+            raise LockLost(message, "session ended") from error
+        self._has_ended = True
+        if not is_valid:
+            message = f"{self!r} was lost before it ended, so its due time is given out again"
+            raise LockLost(message, "session ended")
+
+    def __enter__(self) -> Self:
+        """Return the run."""
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Complete the run, or release it after an exception."""
+        if kind is None:
+            self.complete()
+        else:
+            # Do not wait for the reply, for the same reason as in `Schedule.take`.
+            with contextlib.suppress(ConcoordError):
+                hub().start(self._client, [Call("release", (self.token,), {})])
+
+    def __repr__(self) -> str:
+        """Return the name of the schedule, the due time and the attempt."""
+        return f"<Run of {self._client.name!r} due {self.due}, attempt {self.attempt}>"
+
+
+@dataclasses.dataclass
+class _Rule:
+    """When a schedule is due. The replicas store it as a dict."""
+
+    every_ms: int | None
+    cron: str | None
+    timezone: str
+    catch_up: bool
+
+    @classmethod
+    def from_arguments(
+        cls,
+        every: float | datetime.timedelta | None,
+        cron: str | None,
+        timezone: str,
+        *,
+        catch_up: bool,
+    ) -> Self | None:
+        if every is not None and cron is not None:
+            message = "give either every or cron"
+            raise ValueError(message)
+        if every is None and cron is None:
+            if (timezone, catch_up) != ("UTC", True):
+                message = "timezone and catch_up are parts of a rule: give every or cron, too"
+                raise ValueError(message)
+            return None
+        seconds = every.total_seconds() if isinstance(every, datetime.timedelta) else every
+        if seconds is not None and not 0.001 <= seconds <= 1e9:
+            message = f"every must be between 0.001 and 1e9 seconds, not {seconds!r}"
+            raise ValueError(message)
+        rule = cls(None if seconds is None else round(seconds * 1000), cron, timezone, catch_up)
+        # Report an invalid expression or time zone before connecting.
+        rule.after(time.time_ns() // 1_000_000)
+        return rule
+
+    def after(self, time_ms: int) -> int:
+        """Return the first due time after a time. Both are milliseconds since 1970."""
+        start = self.to_datetime(time_ms)
+        if self.every_ms is not None:
+            return (time_ms // self.every_ms + 1) * self.every_ms
+        try:
+            import cronsim
+        except ImportError as error:
+            message = "a cron expression needs the package cronsim: pip install cronsim"
+            raise ImportError(message) from error
+        try:
+            # In the hour that repeats when summer time ends, the first result may be too early.
+            times = (
+                round(due.timestamp() * 1000) for due in cronsim.CronSim(str(self.cron), start)
+            )
+            return next(due_ms for due_ms in times if due_ms > time_ms)
+        except (cronsim.CronSimError, StopIteration) as error:
+            message = f"invalid cron expression {self.cron!r}: {str(error) or 'it is never due'}"
+            raise ValueError(message) from None
+
+    def to_datetime(self, time_ms: int) -> datetime.datetime:
+        if self.timezone == "UTC":
+            return datetime.datetime.fromtimestamp(time_ms / 1000, datetime.timezone.utc)
+        try:
+            return datetime.datetime.fromtimestamp(time_ms / 1000, zoneinfo.ZoneInfo(self.timezone))
+        except zoneinfo.ZoneInfoNotFoundError:
+            message = (
+                f"unknown time zone {self.timezone!r}: write it as in 'Europe/Berlin'. If this "
+                "host has no time zone data: pip install tzdata"
+            )
+            raise ValueError(message) from None

@@ -1,0 +1,192 @@
+"""`RateLimiter`."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import pickle
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import pytest
+from dev import until
+
+from concoord.aio import ratelimiter as aio
+from concoord.exception import ConcoordError, RateLimitedError
+from concoord.proxy.ratelimiter import LATE_SECONDS, RateLimiter
+from concoord.testing import Cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+HOUR = 3600
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3, RateLimiter) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def connect(cluster, request):
+    """Return a function that creates proxies with a limit of one unit an hour."""
+    proxies = []
+
+    def connect(**limit):
+        limit = {"rate": 1, "per": HOUR, **limit}
+        proxies.append(RateLimiter(cluster.address, name=request.node.name, **limit))
+        return proxies[-1]
+
+    yield connect
+    for proxy in proxies:
+        proxy.close()
+
+
+def hours_to_wait(limiter: RateLimiter, key="", **request) -> int:
+    """Use the limit if that needs no wait."""
+    try:
+        limiter.acquire(key, **{"timeout": 0, **request})
+    except RateLimitedError as error:
+        return round(error.retry_after / HOUR)
+    return 0
+
+
+def test_burst_is_granted_at_once_and_refills_at_the_rate(cluster, connect):
+    limiter, other = connect(burst=3), connect(burst=3)
+    assert [hours_to_wait(each) for each in (limiter, other, limiter, other)] == [0, 0, 0, 1]
+    assert hours_to_wait(limiter, cost=3) == 3
+    cluster.advance(hours=2)
+    assert [hours_to_wait(limiter) for _ in range(3)] == [0, 0, 1]
+    cluster.advance(days=7)
+    assert [hours_to_wait(limiter) for _ in range(4)] == [0, 0, 0, 1]
+
+
+def test_keys_have_separate_limits_and_idle_keys_are_deleted(cluster, connect):
+    limiter = connect()
+    with limiter.batch():
+        for user in range(1000):
+            limiter.acquire(user, timeout=0)
+    assert (hours_to_wait(limiter, 7), hours_to_wait(limiter, "7")) == (1, 0)
+    cluster.advance(minutes=30)
+    assert limiter.text() == "1001 keys, 0 waiting"
+    cluster.advance(minutes=31)
+    assert limiter.text() == "0 keys, 0 waiting"
+
+
+def test_waiters_are_served_in_order_and_a_cheap_request_does_not_overtake(cluster, connect):
+    limiter = connect(burst=2)
+    limiter.acquire(cost=2)
+    with ThreadPoolExecutor() as threads:
+        waiters = []
+        for cost in 2, 1:
+            waiters.append(threads.submit(limiter.acquire, cost=cost))
+            until(lambda: limiter.text().endswith(f"{len(waiters)} waiting"))
+        cluster.advance(hours=1)
+        assert (hours_to_wait(limiter), limiter.text()) == (3, "1 keys, 2 waiting")
+        for waiter in waiters:
+            assert not waiter.done()
+            cluster.advance(hours=1)
+            waiter.result(20)
+
+
+def test_waiter_that_is_gone_uses_nothing_of_the_limit(cluster, connect):
+    limiter, gone = connect(), connect()
+    limiter.acquire()
+    with ThreadPoolExecutor() as threads:
+        waiter = threads.submit(gone.acquire)
+        until(lambda: hours_to_wait(limiter) == 2)
+        gone.close()
+        assert isinstance(waiter.exception(), ConcoordError)
+    until(lambda: hours_to_wait(limiter) == 1)
+
+
+def test_timeout_refuses_at_once_if_the_wait_is_longer(connect):
+    limiter = connect()
+    limiter.acquire()
+    assert hours_to_wait(limiter, timeout=HOUR / 2) == 1
+
+
+def test_timeout_ends_a_wait_that_has_become_longer(cluster, connect):
+    limiter = connect()
+    limiter.acquire()
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(limiter.acquire)
+        until(lambda: limiter.text().endswith("1 waiting"))
+        second = threads.submit(limiter.acquire, timeout=2.5 * HOUR)
+        until(lambda: limiter.text().endswith("2 waiting"))
+        # The first one is served late, so the second one would be later still.
+        cluster.advance(hours=3)
+        first.result(20)
+        assert round(second.exception(20).retry_after / HOUR) == 1
+
+
+def test_tasks_share_the_limit_and_a_cancelled_one_leaves_the_queue(cluster):
+    async def main():
+        limiter = aio.RateLimiter(cluster.address, name="tasks", rate=100)
+        grants = await asyncio.gather(*(limiter.acquire() for _ in range(20)))
+        # The time of day has whole milliseconds, and so has log time.
+        assert min(b - a for a, b in itertools.pairwise(sorted(grants))) > 0.0075
+        slow = aio.RateLimiter(session=limiter, name="slow tasks", rate=1, per=HOUR)
+        async with slow:
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(slow.acquire(), 0.1)
+        with pytest.raises(RateLimitedError) as refused:
+            await slow.acquire(timeout=0)
+        assert round(refused.value.retry_after / HOUR) == 1
+        await limiter.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("module", "call"), [("proxy", "limiter.acquire()"), ("aio", "asyncio.run(limiter.acquire())")]
+)
+def test_grant_that_arrives_late_is_not_used(cluster, connect, module, call):
+    limiter = connect()
+    limiter.acquire()
+    program = f"""
+import asyncio
+from concoord.{module}.ratelimiter import RateLimiter
+limiter = RateLimiter({cluster.address!r}, name={limiter._client.name!r}, rate=1, per={HOUR})
+{call}
+"""
+    with subprocess.Popen([sys.executable, "-c", program]) as client:
+        until(lambda: limiter.text().endswith("1 waiting"))
+        client.send_signal(signal.SIGSTOP)
+        cluster.advance(hours=1)
+        assert limiter.text().endswith("0 waiting")
+        time.sleep(2 * LATE_SECONDS)
+        client.send_signal(signal.SIGCONT)
+        until(lambda: limiter.text().endswith("1 waiting"))
+        cluster.advance(hours=1)
+        assert client.wait(20) == 0
+
+
+def test_with_acquires_and_a_pickled_proxy_keeps_its_limit(connect):
+    limiter = connect(burst=2)
+    copy = pickle.loads(pickle.dumps(limiter))
+    with limiter, copy:
+        pass
+    assert hours_to_wait(copy) == 1
+    copy.close()
+
+
+@pytest.mark.parametrize(
+    "request_", [{"cost": 2}, {"cost": 0}, {"timeout": -1}, {"timeout": float("nan")}, {"key": 1.5}]
+)
+def test_invalid_request_changes_nothing(connect, request_):
+    limiter = connect()
+    with pytest.raises((ValueError, TypeError), match=next(iter(request_))):
+        limiter.acquire(**request_)
+    assert limiter.text() == "0 keys, 0 waiting"
+
+
+@pytest.mark.parametrize("limit", [{"rate": 0}, {"per": float("inf")}, {"burst": 1.5}])
+def test_invalid_limit_is_refused_before_connecting(limit):
+    with pytest.raises(ValueError, match=next(iter(limit))):
+        RateLimiter("127.0.0.1:1", **{"rate": 1, **limit})
