@@ -30,6 +30,10 @@ use crate::config::WorkerSpec;
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The classes of the Python package that the cluster hosts, besides the user's class.
+const READY_MADE: [&str; 2] =
+    ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
+
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
 pub(super) struct Options {
@@ -49,6 +53,8 @@ struct DevCluster {
     /// The command that starts this program.
     program: Vec<OsString>,
     class: String,
+    /// Further classes. They need the Python package, which a build with cargo lacks.
+    ready_made: Vec<&'static str>,
     python: PathBuf,
     addresses: Vec<SocketAddr>,
     folder: PathBuf,
@@ -80,6 +86,10 @@ pub(super) fn run(
         let cluster = Rc::new(DevCluster {
             program,
             class: options.class.clone(),
+            ready_made: READY_MADE
+                .into_iter()
+                .filter(|class| installed.is_some() && *class != options.class)
+                .collect(),
             python,
             addresses: free_addresses()?,
             folder: folder.path().into(),

@@ -107,7 +107,9 @@ impl Shared {
         let port = self.address.port().to_string();
         let mut command = cluster.command("replica");
         command
-            .args(["-o", &cluster.class, "-p", &port, "--data-dir"])
+            .args(["-o", &cluster.class])
+            .args(cluster.ready_made.iter().flat_map(|class| ["-o", class]))
+            .args(["-p", &port, "--data-dir"])
             .arg(cluster.folder.join(&port));
         command.args(["--parent", &std::process::id().to_string()]);
         if std::env::var_os(FILTER_VARIABLE).is_none() {
