@@ -1,11 +1,12 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo test test-upgrade test-long sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo test test-upgrade test-long test-slow sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
 	@echo 'make test                       all checks and tests that this machine has the tools for'
 	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
-	@echo 'make test-long                  make sim and make torture'
+	@echo 'make test-long                  make test-slow, make sim and make torture'
+	@echo 'make test-slow                  schedules and rate limits under faults; the simulation finds planted bugs'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
@@ -24,7 +25,12 @@ test:
 test-upgrade:
 	@scripts/test upgrade
 
-test-long: sim torture
+test-long: test-slow sim torture
+
+test-slow:
+	@scripts/test wheel
+	@.venv/bin/pytest -m long -s
+	@scripts/planted
 
 sim:
 	@SIM_SEEDS=$${SIM_SEEDS:-10000} cargo test -p concoord-core --test it -- --nocapture sim beside_a_witness under_faults
