@@ -113,7 +113,7 @@ class Pods:
         process = self.machine.spawn("ann", line)
         assert process.stdout.readline() == "started\n"
         yield
-        print(f"{name}: {process.communicate()[0]}", end="")  # noqa: T201 - `pytest -s` shows it
+        print(f"{name}: {process.communicate()[0]}", end="")
         assert process.returncode == 0
 
     def _publish(self) -> None:
