@@ -34,6 +34,7 @@ def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.pages
 def test_tutorial_works_as_written(tmp_path: Path) -> None:
     source, new_method = blocks(TUTORIAL, "python")
     *before, failover, changed = blocks(TUTORIAL, "pycon")

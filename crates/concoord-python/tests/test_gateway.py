@@ -41,6 +41,7 @@ def waiters(api: Api, object_path: str) -> int:
 
 
 @needs("curl", "jq")
+@pytest.mark.pages
 def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
     lines = "".join(blocks("docs/guide/http.md", "console")).splitlines()
     script = "\n".join(line[2:] for line in lines if line.startswith("$ "))

@@ -296,6 +296,7 @@ def test_exception_of_a_timer_does_not_affect_other_calls() -> None:
         assert worker.apply(("count",), clock_ms=1000) == [0]
 
 
+@pytest.mark.pages
 def test_example_in_the_documentation_works(tmp_path: Path) -> None:
     text = (Path(__file__).parents[3] / "docs/internals/workers.md").read_text()
     (source,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)

@@ -1,0 +1,70 @@
+"""Runs the Python examples of the pages against real replicas."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+from dev import blocks
+
+from concoord.testing import COUNTER, Cluster
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.pages
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Enter a folder with the files that the pages tell the reader to save."""
+    (tmp_path / "tencounter.py").write_text(blocks("README.md", "python")[0])
+    (tmp_path / "booking.py").write_text(blocks("docs/guide/class.md", "python")[0])
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
+    return tmp_path
+
+
+def run(examples: list[str], hosted: str, file: Path, *options: str) -> str:
+    """Run examples as one program, with the address of a new replica. Return its output."""
+    assert examples
+    with Cluster(1, hosted) as cluster:
+        file.write_text(re.sub(r'127\.0\.0\.1:140[^"]*', cluster.address, "\n".join(examples)))
+        return subprocess.check_output([sys.executable, *options, file], text=True)
+
+
+def test_examples_of_the_readme_print_what_it_shows(folder: Path) -> None:
+    start, own_class, lock = blocks("README.md", "pycon")
+    run([start, lock], COUNTER, folder / "start.txt", "-m", "doctest")
+    run([own_class], "tencounter.TenCounter", folder / "class.txt", "-m", "doctest")
+
+
+@pytest.mark.parametrize(
+    ("page", "hosted", "chosen"),
+    [
+        ("docs/guide/class.md", "booking.Booking", slice(1, None)),
+        ("docs/guide/lock.md", COUNTER, slice(None)),
+        ("docs/guide/test.md", COUNTER, slice(1)),
+        ("docs/reference/objects/data.md", COUNTER, slice(None)),
+        # The first example watches forever.
+        ("docs/reference/python.md", COUNTER, slice(1, None)),
+        ("examples/README.md", "concoord.object.bank.Bank", slice(None)),
+    ],
+)
+def test_examples_print_what_their_comments_show(
+    folder: Path, page: str, hosted: str, chosen: slice
+) -> None:
+    examples = blocks(page, "python")[chosen]
+    lines = run(examples, hosted, folder / "example.py").splitlines()
+    for comment in re.findall(r"print\(.*\)  # (.*)", "".join(examples)):
+        # An explanation may follow the output.
+        assert any(f"{comment},".startswith(f"{line},") for line in lines), (comment, lines)
+
+
+def test_tests_of_the_guide_pass(folder: Path) -> None:
+    (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
+    subprocess.run([sys.executable, "-m", "pytest"], check=True)
