@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo test test-upgrade test-long test-slow sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo test test-upgrade test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -7,6 +7,7 @@ help:
 	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
 	@echo 'make test-long                  make test-slow, make sim and make torture'
 	@echo 'make test-slow                  schedules and rate limits under faults; the simulation finds planted bugs'
+	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
@@ -31,6 +32,9 @@ test-slow:
 	@scripts/test wheel
 	@.venv/bin/pytest -m long -s
 	@scripts/planted
+
+site:
+	@PYTEST_ADDOPTS='-m pages' scripts/test wheel pytest site
 
 sim:
 	@SIM_SEEDS=$${SIM_SEEDS:-10000} cargo test -p concoord-core --test it -- --nocapture sim beside_a_witness under_faults

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 from dev import blocks
 
+from concoord.proxy.ratelimiter import RateLimiter
+from concoord.proxy.schedule import Schedule
 from concoord.testing import COUNTER, Cluster
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def run(examples: list[str], hosted: str, file: Path, *options: str) -> str:
+def run(examples: list[str], hosted: str | list[type], file: Path, *options: str) -> str:
     """Run examples as one program, with the address of a new replica. Return its output."""
     assert examples
     with Cluster(1, hosted) as cluster:
@@ -38,8 +40,9 @@ def run(examples: list[str], hosted: str, file: Path, *options: str) -> str:
 
 
 def test_examples_of_the_readme_print_what_it_shows(folder: Path) -> None:
-    start, own_class, lock = blocks("README.md", "pycon")
+    start, own_class, lock, job = blocks("README.md", "pycon")
     run([start, lock], COUNTER, folder / "start.txt", "-m", "doctest")
+    run([job], [Schedule, RateLimiter], folder / "job.txt", "-m", "doctest")
     run([own_class], "tencounter.TenCounter", folder / "class.txt", "-m", "doctest")
 
 
@@ -48,7 +51,7 @@ def test_examples_of_the_readme_print_what_it_shows(folder: Path) -> None:
     [
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
-        ("docs/guide/test.md", COUNTER, slice(1)),
+        ("docs/guide/test.md", COUNTER, slice(0, None, 2)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
         # The first example watches forever.
         ("docs/reference/python.md", COUNTER, slice(1, None)),
