@@ -28,7 +28,7 @@ pub(crate) struct Clock {
     /// When the first turn was.
     started: Option<Duration>,
     leading: Leading,
-    /// The time of the timer for which an entry was last proposed, and when that was.
+    /// The log time for which an entry was last proposed, and when that was.
     woken: Option<(u64, Duration)>,
 }
 
@@ -126,7 +126,7 @@ impl Clock {
     pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
         // Also bring log time now and then before the timer is due.
         let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);
-        let Some(timer) = timer.filter(|at| (*at).min(latest_ms) <= entry_ms) else {
+        let Some(timer) = timer.map(|at| at.min(latest_ms)).filter(|at| *at <= entry_ms) else {
             return false;
         };
         let is_proposed =
@@ -199,6 +199,13 @@ mod tests {
         assert!(clock.must_wake(Some(1_000), 0, 1_002), "that entry was lost");
         // Log time is replicated also long before the timer fires.
         assert!(clock.must_wake(Some(90_000), 0, LOST_MAX_MS));
+    }
+
+    #[test]
+    fn entry_that_only_brings_log_time_does_not_delay_the_timer() {
+        let (mut clock, timer_ms) = (clock_at(0), LOST_MAX_MS + 150);
+        assert!(clock.must_wake(Some(timer_ms), 0, LOST_MAX_MS));
+        assert!(clock.must_wake(Some(timer_ms), LOST_MAX_MS, timer_ms));
     }
 
     #[test]
