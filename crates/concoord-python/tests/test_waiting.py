@@ -11,6 +11,7 @@ import frames
 import pytest
 from frames import CANCELLED, CallInfo, Parked, Raised, Refused, Woken, WorkerProcess, restore
 
+from concoord._waits import Waits
 from concoord.exception import ObjectRemovedError
 
 if TYPE_CHECKING:
@@ -460,3 +461,10 @@ def test_many_woken_calls_are_reported_in_parts() -> None:
             assert reader.varint() == 2, "the message is `Done`"
             counts.append(reader.varint())
         assert sum(counts) == count + 1
+
+
+def test_timer_in_the_far_future_fits_into_the_message_to_the_replica() -> None:
+    waits = Waits()
+    waits.key = "", ""
+    waits.set_timer(1e30, "never", (), {})
+    assert waits.wake_at() < 2**64

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 SKIPS_MAX = 3
 """After this many entries in a row with a skipped first step and due timers, a timer is dropped."""
 
+DUE_MAX_MS = 2**63 - 1
+"""The latest time of a timer. Replicas store it in 64 bits."""
+
 QUEUE = "_concoord_queue"
 """The attribute for the `Queue` in a `BlockingReturn` of `concoord.threadingobject`."""
 
@@ -245,7 +248,7 @@ class Waits:
         if not isinstance(method, str):
             message = "call_later needs the name of a method, as a str"
             raise TypeError(message)
-        due = self.clock + max(0, -int(-seconds * 1000 // 1))
+        due = min(self.clock + max(0, -int(-seconds * 1000 // 1)), DUE_MAX_MS)
         timer = Timer(due, self._next_number(), self.key, method, args, kwargs)
         bisect.insort(self._timers, timer, key=lambda each: each[:2])
         self._due[timer.number] = due
