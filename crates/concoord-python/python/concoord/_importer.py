@@ -25,7 +25,7 @@ from concoord._fingerprint import Packages, is_standard
 from concoord._load import LoadError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
     from types import CodeType
 
 INSTALL_FOLDERS = ("site-packages", "dist-packages")
@@ -34,21 +34,22 @@ INSTALL_FOLDERS = ("site-packages", "dist-packages")
 class Importer:
     """A finder for `sys.meta_path` that imports modules from `sources`."""
 
-    def __init__(self, classes: Sequence[str], sources: dict[str, bytes] | None) -> None:
+    def __init__(self, classes: Iterable[str], sources: dict[str, bytes] | None) -> None:
         """Import from `sources`, keyed by relative path. With `None`, collect this host's files."""
         self.sources = sources or {}
         self._is_collecting = sources is None
         self._packages = Packages()
         self._roots = {Path.cwd()}
-        self._class_modules = {name.rpartition(".")[0] for name in classes}
         for name in classes:
             spec = self._find_on_host(name.partition(".")[0], None)
             self._roots.update(_folders_of(spec))
 
     def find_spec(self, name: str, path: Sequence[str] | None, _: Any = None) -> ModuleSpec | None:
         """Find a module, as `importlib.abc.MetaPathFinder` does."""
+        if name.startswith("concoord.object."):
+            return self._find_ready_made(name, path)
         if name.partition(".")[0] == "concoord":
-            return self._find_ready_made(name, path) if name in self._class_modules else None
+            return None
         on_host = self._find_on_host(name, path)
         replicated_file = self._replicated_file(on_host)
         if replicated_file and self._is_collecting:
@@ -87,7 +88,7 @@ class Importer:
             raise LoadError(message)
 
     def _find_ready_made(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-        """Find the module of a hosted class that comes with ConCoord, such as `Schedule`.
+        """Find the module of a class that comes with ConCoord, such as `Schedule`.
 
         The cluster stores it, too. Otherwise replicas of different releases might diverge.
         """
