@@ -146,7 +146,8 @@ def test_tasks_share_the_limit_and_a_cancelled_one_leaves_the_queue(cluster):
 @pytest.mark.parametrize(
     ("module", "call"), [("proxy", "limiter.acquire()"), ("aio", "asyncio.run(limiter.acquire())")]
 )
-def test_grant_that_arrives_late_is_not_used(cluster, connect, module, call):
+@pytest.mark.parametrize("hours_late", [0, 2])
+def test_grant_is_used_unless_it_is_late_by_an_interval(cluster, connect, module, call, hours_late):
     limiter = connect()
     limiter.acquire()
     program = f"""
@@ -160,11 +161,12 @@ limiter = RateLimiter({cluster.address!r}, name={limiter._client.name!r}, rate=1
         client.send_signal(signal.SIGSTOP)
         cluster.advance(hours=1)
         assert limiter.text().endswith("0 waiting")
+        cluster.advance(hours=hours_late)
         time.sleep(2 * LATE_SECONDS)
         client.send_signal(signal.SIGCONT)
-        until(lambda: limiter.text().endswith("1 waiting"))
-        cluster.advance(hours=1)
         assert client.wait(20) == 0
+    # In both cases, the client has used a unit just now.
+    assert hours_to_wait(limiter) == 1
 
 
 def test_with_acquires_and_a_pickled_proxy_keeps_its_limit(connect):
@@ -177,7 +179,15 @@ def test_with_acquires_and_a_pickled_proxy_keeps_its_limit(connect):
 
 
 @pytest.mark.parametrize(
-    "request_", [{"cost": 2}, {"cost": 0}, {"timeout": -1}, {"timeout": float("nan")}, {"key": 1.5}]
+    "request_",
+    [
+        {"cost": 2},
+        {"cost": 0},
+        {"timeout": -1},
+        {"timeout": float("nan")},
+        {"key": 1.5},
+        {"key": "x" * 1001},
+    ],
 )
 def test_invalid_request_changes_nothing(connect, request_):
     limiter = connect()

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 NS_PER_SECOND = 1_000_000_000
 
+KEY_CHARS_MAX = 1000
+
 SWEEP_SECONDS = 60
 """How often the object deletes the keys whose TAT has passed."""
 
@@ -186,6 +188,9 @@ def _check_request(key: str | int, burst: int, cost: int, timeout: float | None)
     if not isinstance(key, str | int):
         message = f"a key is a str or an int, not {type(key).__name__}"
         raise TypeError(message)
+    if len(str(key)) > KEY_CHARS_MAX:
+        message = f"a key has at most {KEY_CHARS_MAX} characters"
+        raise ValueError(message)
     if not isinstance(cost, int) or not 1 <= cost <= burst:
         message = f"cost must be an int between 1 and burst ({burst}), not {cost!r}"
         raise ValueError(message)

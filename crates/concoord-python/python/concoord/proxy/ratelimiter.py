@@ -17,11 +17,16 @@ if TYPE_CHECKING:
 __all__ = ["RateLimiter"]
 
 LATE_SECONDS = 0.2
-"""A caller does not use a grant that reaches it later than this, and asks for another one.
+"""A grant that reaches its caller within this time is never late."""
 
-After a pause of the client or its network, the grants of all its waiters arrive at once. A caller
-asks again only once, so that it also proceeds over a slow network.
-"""
+
+def is_late(age: float, cost: int, limit: dict[str, float]) -> bool:
+    """Return whether a grant is so old that its caller must ask for another one.
+
+    After a pause of the client or its network, the grants of all its waiters arrive at once. A
+    caller asks again only once, so that it also proceeds over a slow network.
+    """
+    return age > max(LATE_SECONDS, cost * limit["per"] / limit["rate"])
 
 
 class RateLimiter(Proxy):
@@ -71,8 +76,10 @@ class RateLimiter(Proxy):
         granted: float = request(timeout=timeout)
         waited = time.monotonic() - start
         # In a batch, a call has no result yet.
-        if granted and waited > LATE_SECONDS and self._call("now") - granted > LATE_SECONDS:
-            granted = request(timeout=timeout and max(0, timeout - waited))
+        if granted and waited > LATE_SECONDS:
+            age = self._call("now") - granted
+            if is_late(age, cost, self._limit):
+                granted = request(timeout=timeout and max(0, timeout - waited))
         return granted
 
     def guarded_by(self, holder: Proxy) -> Self:
