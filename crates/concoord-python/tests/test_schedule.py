@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import inspect
+import multiprocessing
 import os
 import signal
 import subprocess
@@ -17,7 +18,7 @@ import pytest
 from dev import CONCOORD, until
 
 import concoord
-from concoord.exception import LockLost, RefusedError
+from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
 from concoord.object import schedule as hosted
 from concoord.proxy.counter import Counter
 from concoord.proxy.map import Map
@@ -131,10 +132,49 @@ def test_run_is_released_if_take_is_interrupted_after_the_reply(cluster, connect
     assert second.take(timeout=20).attempt == 2
 
 
-def test_thread_that_takes_again_gets_the_run_that_it_has_not_ended(cluster, connect):
+def test_forked_child_does_not_end_the_run_of_its_parent(cluster, connect):
     schedule = connect(every=DAY)
     cluster.advance(days=1)
-    assert [schedule.take().attempt, schedule.take().attempt] == [1, 2]
+    with schedule.take() as run:
+        child = multiprocessing.get_context("fork").Process(target=run.__exit__, args=[None])
+        child.start()
+        child.join()
+        assert (child.exitcode, schedule.next_due()) == (0, run.due)
+
+
+def test_runs_that_end_during_an_outage_end_in_the_cluster_after_it():
+    with Cluster(1, Schedule, durable=True) as cluster:
+        done = Schedule(cluster.address, timeout=1, name="done", every=DAY)
+        failed = Schedule(session=done.session, name="failed", every=DAY)
+        cluster.advance(days=1)
+        first, second = done.take(), failed.take()
+        cluster.replicas[0].kill()
+        with pytest.raises(ZeroDivisionError), second:
+            raise ZeroDivisionError
+        for call in first.complete, done.next_due:
+            with pytest.raises((CallTimeoutError, UnreachableError)):
+                call()
+        cluster.restart()
+        with Schedule(cluster.address, name="failed") as other:
+            assert other.take(timeout=20).attempt == 2
+        with Schedule(cluster.address, name="done") as other:
+            until(lambda: other.next_due() == first.due + DAY)
+        done.close()
+
+
+def test_run_forever_refuses_what_would_fail_only_at_night(cluster, connect):
+    async def job(run):
+        pass
+
+    schedule = connect(every=DAY)
+    with pytest.raises(TypeError, match="does not await"):
+        schedule.run_forever(job)
+    with pytest.raises(ValueError, match="retry_delay must be"):
+        schedule.run_forever(print, retry_delay=DAY)
+    cluster.advance(days=1)
+    with pytest.raises(TypeError, match="does not await"):
+        schedule.run_forever(lambda run: job(run))
+    assert schedule.take().attempt == 2
 
 
 @pytest.mark.parametrize(("catch_up", "runs"), [(True, 5), (False, 1)])
@@ -174,13 +214,16 @@ def test_run_forever_retries_a_failed_job_and_ends_with_the_proxy(cluster, conne
         seen.append((run.due, run.attempt))
         assert run.due != due
 
+    cluster.advance(days=2)
+    # A client that dies with the run does not count as a failure of the job.
+    with connect() as dying:
+        dying.take()
     worker = threading.Thread(target=schedule.run_forever, args=[job], kwargs={"retry_delay": 0})
     worker.start()
-    cluster.advance(days=2)
     until(lambda: schedule.next_due() == due + 2 * DAY)
     schedule.close()
     worker.join()
-    assert seen == [(due, 1), (due, 2), (due, 3), (due + DAY, 1)]
+    assert seen == [(due, 2), (due, 3), (due, 4), (due + DAY, 1)]
     assert caplog.text.count("will not be tried again") == 1
 
 
@@ -204,7 +247,7 @@ def test_invalid_calls_change_nothing(cluster, connect):
             with pytest.raises(ValueError, match="a due time is"):
                 raw.complete(run.token, time_ms)
         with pytest.raises(ValueError, match="timeout must be"):
-            raw.take(float("inf"))
+            raw.take(1, float("inf"))
         assert raw.define({}, before["due_ms"]) is False
         assert raw.status() == before
 

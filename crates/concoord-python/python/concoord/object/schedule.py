@@ -19,6 +19,7 @@ All times are milliseconds since 1970.
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import math
 import time
@@ -28,7 +29,7 @@ import concoord
 from concoord.exception import BlockingReturn
 
 if TYPE_CHECKING:
-    from concoord._waits import Client, Command
+    from concoord._waits import Command
 
 CHECK_INTERVAL_MS = 10_000
 """How often the object checks the time of day while clients wait.
@@ -40,6 +41,17 @@ TIME_MAX_MS = 250_000_000_000_000
 """The latest due time, in the year 9892. Python can't represent dates after the year 9999."""
 
 
+@dataclasses.dataclass
+class Request:
+    """A call of `take`."""
+
+    session: int
+    id: int
+    """A random number of the client, by which it can cancel the request even after the reply."""
+    timer: int | None = None
+    """The timer of its timeout."""
+
+
 class Schedule:
     """The due times of one job, and the clients that wait for them."""
 
@@ -49,16 +61,18 @@ class Schedule:
         self.due_ms = 0
         self.attempts = 0
         """How often `due_ms` was given out."""
+        self.failures = 0
+        """How many of these attempts ended with `release`."""
         self.retry_ms = 0
         """The earliest time of the next attempt."""
         self.given_ms = 0
         """The latest due time that was given out."""
         self.new_rule_due_ms: int | None = None
         """The first due time of a rule that was defined during the current run."""
-        self.holder: Client | None = None
+        self.holder: Request | None = None
         self.token = 0
-        self.waiters: dict[Command, int | None] = {}
-        """The parked calls of `take` in order, each with the timer of its timeout."""
+        self.waiters: dict[Command, Request] = {}
+        """The parked calls of `take`, in order."""
         self.timer: int | None = None
 
     def now(self) -> int:
@@ -87,21 +101,20 @@ class Schedule:
         self._dispatch()
         return True
 
-    def take(self, timeout: float | None, _concoord_command: Command) -> dict[str, Any] | None:
-        """Wait for the due time, and return the run. Return None after `timeout` seconds.
-
-        If the caller still holds a run, this releases it first.
-        """
+    def take(
+        self, request_id: int, timeout: float | None, _concoord_command: Command
+    ) -> dict[str, Any] | None:
+        """Wait for the due time, and return the run. Return None after `timeout` seconds."""
         if timeout is not None:
-            _check_seconds("timeout", timeout)
-        self.abandon(_concoord_command)
+            check_seconds("timeout", timeout)
+        request = Request(_concoord_command.client.session, request_id)
         if not self.waiters and self._remaining_ms() == 0:
-            return self._give_to(_concoord_command.client)
+            return self._give_to(request)
         if timeout == 0:
             return None
-        self.waiters[_concoord_command] = (
-            None if timeout is None else concoord.call_later(timeout, "_expire", _concoord_command)
-        )
+        if timeout is not None:
+            request.timer = concoord.call_later(timeout, "_expire", _concoord_command)
+        self.waiters[_concoord_command] = request
         self._dispatch()
         raise BlockingReturn
 
@@ -111,23 +124,28 @@ class Schedule:
             return False
         _check_time(next_due_ms, after_ms=self.due_ms)
         self.due_ms = self.new_rule_due_ms or next_due_ms
-        self.holder, self.attempts, self.new_rule_due_ms = None, 0, None
+        self.holder, self.new_rule_due_ms = None, None
+        self.attempts = self.failures = 0
         self._dispatch()
         return True
 
     def release(self, token: int, delay: float = 0) -> bool:
         """Give the run out again after `delay` seconds. Return False as `complete` does."""
-        _check_seconds("delay", delay)
+        check_seconds("delay", delay)
         if not self._is_valid(token):
             return False
         self.holder, self.retry_ms = None, _now_ms() + math.ceil(delay * 1000)
+        self.failures += 1
         self._dispatch()
         return True
 
-    def abandon(self, _concoord_command: Command) -> None:
-        """Release the caller's run, if it has one. It may have missed the reply of `take`."""
-        if self.holder == _concoord_command.client:
-            self.release(self.token)
+    def cancel(self, request_id: int) -> None:
+        """Undo a call of `take` whose caller may have missed the reply."""
+        for command in [each for each, it in self.waiters.items() if it.id == request_id]:
+            self._expire(command)
+        if self.holder and self.holder.id == request_id:
+            self.holder = None
+            self._dispatch()
 
     @concoord.readonly
     def status(self) -> dict[str, Any]:
@@ -171,8 +189,7 @@ class Schedule:
             return
         if remaining_ms == 0:
             first = next(iter(self.waiters))
-            self._remove(first)
-            concoord.wake(first, self._give_to(first.client))
+            concoord.wake(first, self._give_to(self._remove(first)))
         else:
             # All schedules check at the same times, so that one log entry serves them all.
             check_ms = CHECK_INTERVAL_MS - _now_ms() % CHECK_INTERVAL_MS
@@ -184,8 +201,8 @@ class Schedule:
             return None
         return max(0, max(self.due_ms, self.retry_ms) - _now_ms())
 
-    def _give_to(self, client: Client) -> dict[str, Any]:
-        self.holder, self.given_ms = client, self.due_ms
+    def _give_to(self, request: Request) -> dict[str, Any]:
+        self.holder, self.given_ms = request, self.due_ms
         self.attempts += 1
         # Tokens start from the time, so they also grow if the object is removed and created again.
         self.token = max(self.token + 1, _now_ms() * 1000)
@@ -195,6 +212,7 @@ class Schedule:
             "now_ms": _now_ms(),
             "token": self.token,
             "attempt": self.attempts,
+            "failures": self.failures,
         }
 
     def _is_valid(self, token: int) -> bool:
@@ -205,10 +223,11 @@ class Schedule:
         concoord.wake(command, None)
         self._dispatch()
 
-    def _remove(self, command: Command) -> None:
-        timer = self.waiters.pop(command, None)
-        if timer is not None:
-            concoord.cancel_later(timer)
+    def _remove(self, command: Command) -> Request:
+        request = self.waiters.pop(command)
+        if request.timer is not None:
+            concoord.cancel_later(request.timer)
+        return request
 
 
 def _now_ms() -> int:
@@ -221,7 +240,8 @@ def _check_time(time_ms: int, after_ms: int) -> None:
         raise ValueError(message)
 
 
-def _check_seconds(name: str, seconds: float) -> None:
+def check_seconds(name: str, seconds: float) -> None:
+    """Raise `ValueError` unless the argument with that name is a duration."""
     if not isinstance(seconds, int | float) or not 0 <= seconds <= 1e9:
         message = f"{name} must be between 0 and 1e9 seconds, not {seconds!r}"
         raise ValueError(message)

@@ -5,7 +5,10 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import datetime
+import inspect
 import logging
+import os
+import secrets
 import time
 import zoneinfo
 from typing import TYPE_CHECKING, Any, overload
@@ -20,18 +23,24 @@ from concoord.exception import (
     SessionExpiredError,
     UnreachableError,
 )
+from concoord.object.schedule import check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from concurrent.futures import Future
 
     from typing_extensions import Self
 
+    from concoord._concoord import Client
     from concoord._session import Session
 
 __all__ = ["Run", "Schedule"]
 
 _RECONNECT_SECONDS = 1
 """How long `run_forever` waits after it has lost contact with the cluster."""
+
+_NO_REPLY = CallTimeoutError, UnreachableError
+_NOT_AWAITED = "run_forever does not await its job: pass `lambda run: asyncio.run(job(run))`"
 
 _log = logging.getLogger("concoord.schedule")
 
@@ -88,16 +97,15 @@ class Schedule(Proxy):
     def take(self, timeout: float | None = None) -> Run | None:
         """Wait until this thread gets a due time. Return None after `timeout` seconds.
 
-        Waiting clients get due times in turn. If this thread still holds a run of the schedule,
-        that one is released first.
+        Waiting callers get due times in turn.
         """
+        request_id = secrets.randbits(63)
         try:
-            reply = self._call("take", timeout)
+            reply = self._call("take", request_id, timeout)
             return None if reply is None else Run(self, reply)
         except BaseException:
-            # The cluster may have given out the run. Do not wait for the reply: this may be Ctrl-C.
-            with contextlib.suppress(ConcoordError):
-                hub().start(self._client, [Call("abandon", (), {})])
+            # The cluster may have given out the run, and the caller does not get it.
+            _send_in_background(self._client, "cancel", request_id)
             raise
 
     def run_forever(
@@ -106,30 +114,26 @@ class Schedule(Proxy):
         """Call `job(run)` for each due time that this thread gets, until the proxy is closed.
 
         If `job` raises an exception, the run is given out again after `retry_delay` seconds. If it
-        has had `attempts` attempts, the schedule continues with the next due time instead. Such
+        has failed `attempts` times, the schedule continues with the next due time instead. Such
         failures, and the loss of contact with the cluster, are logged to `concoord.schedule`.
         """
+        if inspect.iscoroutinefunction(job):
+            raise TypeError(_NOT_AWAITED)
+        if not isinstance(attempts, int) or attempts < 1:
+            message = f"attempts must be a positive int, not {attempts!r}"
+            raise ValueError(message)
+        check_seconds("retry_delay", retry_delay)
         while True:
             try:
                 with self.take() as run:
-                    self._attempt(job, run, attempts, retry_delay)
+                    _attempt(job, run, retry_delay if run.failures + 1 < attempts else None)
             except ClosedError:
                 return
             except LockLost as error:
                 _log.warning("%s", error)
-            except (CallTimeoutError, SessionExpiredError, UnreachableError) as error:
+            except (*_NO_REPLY, SessionExpiredError) as error:
                 _log.warning("%r will try again: %s", self, error)
                 time.sleep(_RECONNECT_SECONDS)
-
-    def _attempt(self, job: Callable[[Run], object], run: Run, attempts: int, delay: float) -> None:
-        try:
-            job(run)
-        except Exception:
-            if run.attempt < attempts:
-                _log.exception("%r failed, and will be tried again in %s s", run, delay)
-                run.release(delay)
-            else:
-                _log.exception("%r failed, and will not be tried again", run)
 
     def next_due(self) -> datetime.datetime | None:
         """Return the earliest due time that is not completed. Return None if there is no rule."""
@@ -149,7 +153,9 @@ class Run:
     token: int
     """The fencing token. It is greater than those of all earlier runs of this schedule."""
     attempt: int
-    """How often this due time was given out, including this run."""
+    """How often this due time was given out, including this run. It also counts dead clients."""
+    failures: int
+    """How many of the earlier attempts were released, for example after an exception."""
 
     def __init__(self, schedule: Schedule, reply: dict[str, Any]) -> None:
         """Decode the reply of the replicas. Programs get runs from `Schedule.take`."""
@@ -157,30 +163,38 @@ class Run:
         self.due = rule.to_datetime(reply["due_ms"])
         self.token = reply["token"]
         self.attempt = reply["attempt"]
+        self.failures = reply["failures"]
         self._next_due_ms = rule.after(reply["due_ms" if rule.catch_up else "now_ms"])
         self._client = schedule._client  # noqa: SLF001 - of this module
+        self._process = os.getpid()
         self._has_ended = False
 
     def complete(self) -> None:
         """Record that the job is done. The schedule continues with its next due time.
 
-        Raise `LockLost` if this client has lost the run, so that another one gets it.
+        Raise `LockLost` if this client has lost the run, so that another one gets it. After other
+        errors, the proxy continues to send the completion in the background.
         """
         self._end("complete", self._next_due_ms)
 
     def release(self, delay: float = 0) -> None:
         """Give the due time out again after `delay` seconds. It may raise `LockLost`, too."""
+        check_seconds("delay", delay)
         self._end("release", delay)
 
     def _end(self, method: str, argument: float) -> None:
-        if self._has_ended:
+        # A forked child must not end the run of its parent.
+        if self._has_ended or self._process != os.getpid():
             return
+        self._has_ended = True
         try:
             is_valid = self._client.call(method, self.token, argument)
         except SessionExpiredError as error:
             message = f"{self!r} may be given out again: the session of this client has ended"
             raise LockLost(message, "session ended") from error
-        self._has_ended = True
+        except BaseException:
+            _send_in_background(self._client, method, self.token, argument)
+            raise
         if not is_valid:
             message = f"{self!r} was lost before it ended, so its due time is given out again"
             raise LockLost(message, "session ended")
@@ -193,14 +207,43 @@ class Run:
         """Complete the run, or release it after an exception."""
         if kind is None:
             self.complete()
-        else:
-            # Do not wait for the reply, for the same reason as in `Schedule.take`.
-            with contextlib.suppress(ConcoordError):
-                hub().start(self._client, [Call("release", (self.token,), {})])
+        elif not self._has_ended and self._process == os.getpid():
+            _send_in_background(self._client, "release", self.token)
 
     def __repr__(self) -> str:
         """Return the name of the schedule, the due time and the attempt."""
         return f"<Run of {self._client.name!r} due {self.due}, attempt {self.attempt}>"
+
+
+def _attempt(job: Callable[[Run], object], run: Run, retry_delay: float | None) -> None:
+    """Call the job. If it fails, release the run, unless `retry_delay` is None."""
+    try:
+        result = job(run)
+    except Exception:
+        if retry_delay is None:
+            _log.exception("%r failed, and will not be tried again", run)
+        else:
+            _log.exception("%r failed, and will be tried again in %s s", run, retry_delay)
+            run.release(retry_delay)
+    else:
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError(_NOT_AWAITED)
+
+
+def _send_in_background(client: Client, method: str, *args: Any) -> None:
+    """Repeat a call until the cluster answers it. The caller does not wait, so Ctrl-C works.
+
+    A session may outlast an outage of the cluster. It would then hold its run for ever.
+    """
+
+    def repeat(future: Future[Any]) -> None:
+        if isinstance(future.exception(), _NO_REPLY):
+            _send_in_background(client, method, *args)
+
+    with contextlib.suppress(ConcoordError):
+        (future,) = hub().start(client, [Call(method, args, {})])
+        future.add_done_callback(repeat)
 
 
 @dataclasses.dataclass
