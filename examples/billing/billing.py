@@ -3,16 +3,18 @@
 A process may die or be paused at any point, and no customer is charged twice or not at all:
 
 - The `Schedule` gives the night to another process.
-- The table `charge` records who has paid, so the next attempt continues with the others.
+- The table `charge` records each result, so the next attempt continues with the other customers.
 - The payment provider ignores a repeated request, since that has the same idempotency key.
 - The fencing token of the run keeps a former holder from writing to the database.
 """
 
 import argparse
 import contextlib
+import http
 import json
 import logging
 import sqlite3
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 
@@ -40,13 +42,19 @@ class Provider:
         self.url = url
         self.limiter = RateLimiter(session=schedule.session, name="payment provider", rate=45)
 
-    def charge(self, name: str, cents: int, idempotency_key: str) -> str:
-        """Charge a customer, and return the receipt."""
+    def charge(self, name: str, cents: int, idempotency_key: str) -> str | None:
+        """Charge a customer, and return the receipt. Return None if the card is declined."""
         body = json.dumps({"customer": name, "cents": cents}).encode()
         headers = {"Content-Type": "application/json", "Idempotency-Key": idempotency_key}
         request = urllib.request.Request(self.url, body, headers)
-        with self.limiter, urllib.request.urlopen(request, timeout=30) as response:
-            return json.load(response)["receipt"]
+        try:
+            with self.limiter, urllib.request.urlopen(request, timeout=30) as response:
+                return json.load(response)["receipt"]
+        except urllib.error.HTTPError as error:
+            with error:
+                if error.code == http.HTTPStatus.PAYMENT_REQUIRED:
+                    return None
+            raise
 
 
 class Billing:
@@ -59,7 +67,7 @@ class Billing:
         db.executescript(SCHEMA)
 
     def charge_all(self, run: Run) -> None:
-        """Charge the subscribers who have not paid for the day of the run."""
+        """Charge the subscribers who have no result for the day of the run."""
         day = run.due.date().isoformat()
         with self.fenced(run):
             unpaid = self.db.execute(

@@ -14,7 +14,9 @@ class Provider(http.server.ThreadingHTTPServer):
         self.charges = {}  # by idempotency key
 
     def charge(self, idempotency_key, charge):
-        """Record a charge, and return its receipt."""
+        """Record a charge, and return its receipt. Return None for more than 100 dollars."""
+        if charge["cents"] > 10_000:
+            return None
         self.charges.setdefault(idempotency_key, charge)
         return f"receipt {list(self.charges).index(idempotency_key)}"
 
@@ -26,7 +28,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         """Answer a charge."""
         charge = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         receipt = self.server.charge(self.headers["Idempotency-Key"], charge)
-        self.send_response(200)
+        self.send_response(200 if receipt else 402)
         self.end_headers()
         self.wfile.write(json.dumps({"receipt": receipt}).encode())
 

@@ -45,6 +45,7 @@ def test_each_subscriber_pays_once_a_night(concoord_cluster_of, tmp_path):
         with db:
             db.executescript(SCHEMA)
             db.executemany("INSERT INTO subscriber VALUES (?, 30)", zip(range(SUBSCRIBERS)))
+            db.execute("UPDATE subscriber SET cents_per_day = 99999 WHERE name = '0'")  # declined
         provider = stack.enter_context(PausingProvider())
         threading.Thread(target=provider.serve_forever).start()
         stack.callback(provider.shutdown)
@@ -69,7 +70,7 @@ def test_each_subscriber_pays_once_a_night(concoord_cluster_of, tmp_path):
         first.send_signal(signal.SIGCONT)
         read_until(first, "StaleTokenError")
 
-        assert len(provider.charges) == 2 * SUBSCRIBERS
+        assert len(provider.charges) == 2 * (SUBSCRIBERS - 1)
         assert provider.requests == 2 * SUBSCRIBERS + 1
-        receipts = db.execute("SELECT count(DISTINCT receipt) FROM charge").fetchone()
-        assert receipts == (2 * SUBSCRIBERS,)
+        counts = db.execute("SELECT count(*), count(DISTINCT receipt) FROM charge").fetchone()
+        assert counts == (2 * SUBSCRIBERS, 2 * (SUBSCRIBERS - 1))

@@ -59,7 +59,7 @@ class BoxOffice:
             raise ValueError(f"hold between 1 and {SEATS_PER_HOLD_MAX} seats")
         if customer in self.holds or (count <= len(self.free) and not self.waiters):
             return self._hold(customer, count)
-        if wait <= 0:
+        if wait <= 0 or count > self._unsold():
             raise SoldOutError("too few seats are free")
         timer = concoord.call_later(wait, "_give_up", _concoord_command)
         self.waiters[_concoord_command] = Waiter(customer, count, timer)
@@ -69,6 +69,7 @@ class BoxOffice:
         """Turn the customer's hold into tickets, and return their seats."""
         seats = self._end_hold(customer)
         self.tickets.setdefault(customer, []).extend(seats)
+        self._serve_waiters()
         return seats
 
     def cancel(self, customer):
@@ -81,7 +82,7 @@ class BoxOffice:
         """Return the numbers of free, held and sold seats, and of waiting customers."""
         return {
             "free": len(self.free),
-            "held": sum(len(hold.seats) for hold in self.holds.values()),
+            "held": self._unsold() - len(self.free),
             "sold": sum(len(seats) for seats in self.tickets.values()),
             "waiting": len(self.waiters),
         }
@@ -113,10 +114,17 @@ class BoxOffice:
 
     def _serve_waiters(self):
         for command, waiter in list(self.waiters.items()):
-            if waiter.count > len(self.free):
+            if waiter.count <= len(self.free):
+                result = self._hold(waiter.customer, waiter.count)
+            elif waiter.count > self._unsold():
+                result = SoldOutError("too few seats are left")
+            else:
                 break
             self._remove_waiter(command)
-            concoord.wake(command, self._hold(waiter.customer, waiter.count))
+            concoord.wake(command, result)
+
+    def _unsold(self):
+        return len(self.free) + sum(len(hold.seats) for hold in self.holds.values())
 
     def _give_up(self, command):
         self._remove_waiter(command)

@@ -30,6 +30,7 @@ def test_no_seat_is_sold_twice_although_the_leader_dies(cluster, app):
     with ThreadPoolExecutor(8) as threads:
         sold = [seat for seats in threads.map(shop, range(80)) for seat in seats]
     assert len(sold) == len(set(sold)) == 100
+    assert app.test_client().put("/holds/late?wait=900").status_code == 409
 
 
 def test_hold_expires_after_ten_minutes_and_its_seats_go_to_a_waiter(cluster, app):

@@ -12,7 +12,6 @@ import argparse
 import contextlib
 import hashlib
 import html.parser
-import http.client
 import queue
 import urllib.parse
 import urllib.request
@@ -63,7 +62,8 @@ def fetch(url: str) -> tuple[str, set[str]]:
     try:
         with urllib.request.urlopen(url, timeout=FETCH_SECONDS_MAX) as response:
             page = Page(url, response.read(PAGE_BYTES_MAX).decode(errors="replace"))
-    except (OSError, ValueError, http.client.HTTPException) as error:
+    except Exception as error:
+        # Otherwise the URL would return to the queue, and end one process after the other.
         return f"failed: {error}", set()
     return page.title, page.links
 
