@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
+import textwrap
 from typing import TYPE_CHECKING
 
 import pytest
-from dev import blocks
+from dev import ROOT, blocks
 
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
@@ -71,3 +73,12 @@ def test_examples_print_what_their_comments_show(
 def test_tests_of_the_guide_pass(folder: Path) -> None:
     (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
+
+
+def test_all_examples_compile_and_their_imports_exist() -> None:
+    """Check also the examples that no test runs, because they need several hosts."""
+    for page in (ROOT / "docs").rglob("*.md"):
+        for example in blocks(page, "python"):
+            for node in ast.walk(ast.parse(textwrap.dedent(example), page)):
+                if isinstance(node, ast.ImportFrom) and node.module.startswith("concoord"):
+                    exec(ast.unparse(node), {})

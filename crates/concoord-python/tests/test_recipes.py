@@ -17,6 +17,9 @@ import psycopg
 import pytest
 import servers
 from dev import CONCOORD, ROOT, Dev, blocks, until
+from kazoo.client import KazooClient
+from pottery import Redlock
+from redis import Redis
 
 from concoord.proxy.lock import Lock
 from concoord.proxy.ratelimiter import RateLimiter
@@ -87,10 +90,10 @@ class Reader:
 
         until(lambda: waiters() == count)
 
-    def use_redis(self) -> int:
+    def use_redis(self) -> Redis:
         port = self.stack.enter_context(servers.redis())
         self.replacements["localhost:6379"] = f"127.0.0.1:{port}"
-        return port
+        return self.stack.enter_context(Redis("127.0.0.1", port))
 
     def use_postgresql(self) -> psycopg.Connection:
         variables = self.stack.enter_context(servers.postgresql())
@@ -130,7 +133,7 @@ def test_dev_hosts_the_classes_of_the_references(tmp_path):
 
 def test_two_celery_workers_send_a_task_once_a_day(reader):
     page = "recipes/celery-beat-runs-twice"
-    reader.use_redis()
+    redis = reader.use_redis()
     reader.save(page, 0, "tasks.py")
     command = reader.command(page, "celery")
     workers = [reader.start(f"{command} --concurrency 1 -n {name}") for name in "ab"]
@@ -139,10 +142,15 @@ def test_two_celery_workers_send_a_task_once_a_day(reader):
     with Schedule(reader.cluster.address, name="report") as schedule:
         reader.wait_for("report for", 2)
         reader.wait_for_waiters("report", 2)
+        # Kill one worker. Celery loses a task that Redis gives to a dying one, so wait for its end.
+        until(lambda: redis.info()["blocked_clients"] == 2)
         kill(workers[0])
-        day = schedule.next_due().date()
+        workers[0].wait()
+        until(lambda: redis.info()["blocked_clients"] == 1)
+        due = schedule.next_due()
         reader.cluster.advance(hours=25)
-        reader.wait_for(f"report for {day}")
+        until(lambda: schedule.next_due() > due)
+        reader.wait_for(f"report for {due.date()}")
     days = reader.found(r"report for (\S+)")
     assert len(days) == len(set(days))
 
@@ -194,11 +202,11 @@ def test_nightly_job_runs_on_one_server_and_its_test_passes(reader):
     reader.save(page, 0, "nightly.py")
     for _ in range(2):
         reader.start(reader.command(page, "python"))
-    (day,) = set(reader.wait_for(r"next run: (\S+)", 2))
+    (day,) = set(reader.wait_for(r"next run: (.+)", 2))
     reader.cluster.advance(hours=25)
     reader.wait_for("invoices for")
     reader.wait_for_waiters("invoices", 2)
-    assert reader.found(f"invoices for {day} (.*)") == ["attempt 1"]
+    assert reader.found(f"invoices for {re.escape(day)} (.*)") == ["attempt 1"]
     reader.save(page, 1, "test_nightly.py")
     reader.run("pytest")
 
@@ -305,21 +313,15 @@ def test_lock_replaces_an_advisory_lock(reader):
 
 
 def test_lock_replaces_redlock(reader):
-    from pottery import Redlock
-    from redis import Redis
-
     page = "recipes/redlock-and-kazoo"
     reader.save(page, 0, "first.py")
     reader.run("python first.py")
     assert reader.found("working with fencing token")
-    with Redis("127.0.0.1", reader.use_redis()) as redis:
-        old = Redlock(key="reindex", masters={redis}, auto_release_time=60)
-        check_both_locks(reader, page, 1, "reindex", old)
+    old = Redlock(key="reindex", masters={reader.use_redis()}, auto_release_time=60)
+    check_both_locks(reader, page, 1, "reindex", old)
 
 
 def test_lock_replaces_that_of_kazoo(reader):
-    from kazoo.client import KazooClient
-
     address = f"127.0.0.1:{reader.stack.enter_context(servers.zookeeper())}"
     reader.replacements["localhost:2181"] = address
     with contextlib.closing(KazooClient(address)) as zk:
