@@ -49,9 +49,8 @@ fn files(folders: &[&str], ending: &str) -> Vec<String> {
 /// All documentation pages.
 fn pages() -> Vec<String> {
     let mut pages = files(&["docs", "examples"], ".md");
-    pages.extend(
-        ["README", "ARCHITECTURE", "CONTRIBUTING", "CHANGELOG"].map(|name| format!("{name}.md")),
-    );
+    let top = ["README", "ARCHITECTURE", "CONTRIBUTING", "CHANGELOG", "SECURITY"];
+    pages.extend(top.map(|name| format!("{name}.md")));
     pages
 }
 
