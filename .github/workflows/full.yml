@@ -1,0 +1,47 @@
+# `make test` with all optional tools. Once a week, and on request, `make test-long` follows.
+name: full
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_call:
+  workflow_dispatch:
+    inputs:
+      long:
+        description: Also run `make test-long`
+        type: boolean
+
+permissions: {}
+
+concurrency:
+  group: full-${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    name: make test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    permissions:
+      contents: read
+    # .ci/run installs Debian packages. The tests create network namespaces and mount file systems.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      # The checkout belongs to the user outside of the container.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup toolchain install
+      - run: .ci/run
+      - if: github.event_name == 'schedule' || inputs.long
+        run: make test-long
+        env:
+          # The same settings as in .ci/run, to continue its build.
+          CARGO_INCREMENTAL: 0
+          CARGO_PROFILE_DEV_DEBUG: 0

@@ -1,0 +1,41 @@
+# The checks that need no cluster. They run side by side, and each must finish in ten minutes.
+name: quick
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions: {}
+
+concurrency:
+  group: quick-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  CARGO_INCREMENTAL: 0
+  CARGO_PROFILE_DEV_DEBUG: 0
+
+jobs:
+  check:
+    name: ${{ matrix.command }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: read
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - scripts/test format spelling unused-dependencies licenses ruff mypy
+          - scripts/test clippy
+          # The tests of concoord-python are in Python.
+          - cargo test --workspace --exclude concoord-python --lib
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: $COMMAND
+        env:
+          COMMAND: ${{ matrix.command }}
