@@ -1,6 +1,6 @@
 """Copies the pages into one folder, and runs Zensical on it.
 
-The pages are written for a forge. The copies have the same paths, and differ only in links to
+The pages are written for GitHub. The copies have the same paths, and differ only in links to
 source files and in the indentation of lists.
 """
 

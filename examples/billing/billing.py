@@ -110,7 +110,7 @@ def main() -> None:
     billing = Billing(sqlite3.connect(arguments.database), Provider(arguments.provider, schedule))
     log.info("next run: %s", schedule.next_due())
     # A night must not be skipped, so try for a whole day if the provider is down.
-    schedule.run_forever(billing.charge_all, attempts=24 * 60, retry_delay=60)
+    schedule.run_forever(billing.charge_all, max_failures=24 * 60, retry_delay=60)
 
 
 if __name__ == "__main__":

@@ -198,7 +198,7 @@ impl Replica {
         }
         match event {
             Event::Tick => self.tick(),
-            Event::ClockAdvanced(time) => self.base.clock.skip(time),
+            Event::ClockAdvanced(time) => self.base.clock.advance_log_time(time),
             Event::Connected(connection, origin) => self.requests.connected(connection, origin),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {

@@ -17,7 +17,7 @@ from dev import until
 
 from concoord.aio import ratelimiter as aio
 from concoord.exception import ConcoordError, RateLimitedError
-from concoord.proxy.ratelimiter import LATE_SECONDS, RateLimiter
+from concoord.proxy.ratelimiter import FRESH_SECONDS, RateLimiter
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -162,7 +162,7 @@ limiter = RateLimiter({cluster.address!r}, name={limiter._client.name!r}, rate=1
         cluster.advance(hours=1)
         assert limiter.text().endswith("0 waiting")
         cluster.advance(hours=hours_late)
-        time.sleep(2 * LATE_SECONDS)
+        time.sleep(2 * FRESH_SECONDS)
         client.send_signal(signal.SIGCONT)
         assert client.wait(20) == 0
     # In both cases, the client has used a unit just now.

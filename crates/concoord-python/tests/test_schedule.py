@@ -282,6 +282,12 @@ def test_nightly_job_runs_once_when_summer_time_begins_or_ends(after, due):
     assert rule.to_datetime(due_ms).isoformat(timespec="minutes") == due
 
 
+def test_hourly_job_runs_in_both_repeated_hours():
+    rule = _Rule(None, "30 * * * *", "Europe/Berlin", catch_up=True)
+    first_ms = round(datetime.datetime.fromisoformat("2027-10-31T02:30+02:00").timestamp() * 1000)
+    assert rule.after(first_ms) == first_ms + 3_600_000
+
+
 def test_replicas_need_no_time_zone_data_and_keep_the_schedule_on_disk(monkeypatch):
     zone = ZoneInfo("America/New_York")
     monkeypatch.setenv("PYTHONTZPATH", "")

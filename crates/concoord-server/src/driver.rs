@@ -319,7 +319,7 @@ impl Driver {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut leave_timeout = pin!(tokio::time::sleep(Duration::MAX));
         let mut leaving = false;
-        let mut timer = None;
+        let mut timer_deadline = None;
         // All turns use the same buffers.
         let mut events = Vec::new();
         let mut actions = Vec::new();
@@ -336,7 +336,7 @@ impl Driver {
                     self.publish();
                     self.inbox.post(Event::Tick);
                 }
-                () = sleep_until(timer) => {}
+                () = sleep_until(timer_deadline) => {}
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
                     leave_timeout.set(tokio::time::sleep(LEAVE_TIMEOUT));
@@ -349,7 +349,7 @@ impl Driver {
             }
             self.collect_events().await;
             self.workers.advance();
-            timer = self.turn(&mut events, &mut actions);
+            timer_deadline = self.turn(&mut events, &mut actions);
             maybe_abort("driver::turn");
             let mut end = None;
             for action in actions.drain(..) {
@@ -407,8 +407,8 @@ impl Driver {
         }
     }
 
-    /// Passes all pending events to the replica and collects the actions of one turn. Returns when
-    /// a timer needs the next turn, if that may be before the next tick.
+    /// Passes all pending events to the replica and collects the actions of one turn. Returns the
+    /// deadline of the next timer of an object, if it is less than one tick away.
     fn turn(&mut self, events: &mut Vec<Event>, actions: &mut Vec<Action>) -> Option<Instant> {
         let start = Instant::now();
         self.inbox.take(events);

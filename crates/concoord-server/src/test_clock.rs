@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, fs};
 
-/// How far the clock of this replica is ahead. Outside of test clusters, that is always zero.
+/// The offset of this replica's clock. It is zero unless `CONCOORD_TEST_CLOCK` is set.
 pub(crate) struct TestClock {
     file: Option<PathBuf>,
     offset_ms: u64,

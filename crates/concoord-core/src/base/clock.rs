@@ -110,7 +110,7 @@ impl Clock {
     }
 
     /// Moves the log time of a leader forward at once.
-    pub(crate) fn skip(&mut self, time: Duration) {
+    pub(crate) fn advance_log_time(&mut self, time: Duration) {
         self.leading.start_ms = self.leading.start_ms.saturating_add(millis(time));
     }
 
@@ -124,7 +124,7 @@ impl Clock {
     /// when the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied
     /// entry and of one that is proposed now.
     pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
-        // Also bring log time now and then before the timer is due.
+        // While a timer is set, also propose an entry every `LOST_MAX_MS`.
         let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);
         let Some(timer) = timer.map(|at| at.min(latest_ms)).filter(|at| *at <= entry_ms) else {
             return false;
@@ -175,7 +175,7 @@ mod tests {
         let mut clock = clock_at(100);
         assert_eq!(log_time(&mut clock, 1, 40), 40);
         assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(1_100)));
-        clock.skip(Duration::from_millis(990));
+        clock.advance_log_time(Duration::from_millis(990));
         assert_eq!(log_time(&mut clock, 1, 40), 1_030);
         assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(110)));
         assert_eq!(clock.local_time_of(1_030), None, "this timer is due");

@@ -262,7 +262,7 @@ class Cluster:
     ) -> None:
         """Move the time of the cluster forward at once, as in `advance(hours=1)`.
 
-        Leases and timeouts end, timers and schedules fire, and hosted objects see the new time.
+        Leases, timeouts, timers and schedules behave as if that time had passed.
         Sessions do not end: they expire by the real time for which a client is silent. The clock of
         this process does not change. The cluster must be able to serve calls.
         """
@@ -275,7 +275,7 @@ class Cluster:
             counter.increment(0)
             self._advanced_ms += math.ceil(step / datetime.timedelta(milliseconds=1))
             (self._folder / _CLOCK).write_text(str(self._advanced_ms))
-            # The timers that are due now fire before this call.
+            # This call appends an entry, which fires the due timers.
             counter.increment(0)
 
     def partition(self, *groups: Iterable[int]) -> None:

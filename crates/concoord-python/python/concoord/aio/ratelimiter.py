@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from concoord._aio import Proxy
 from concoord.object.ratelimiter import check_limit
-from concoord.proxy.ratelimiter import LATE_SECONDS, is_late
+from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale
 
 if TYPE_CHECKING:
     from concoord._session import Session
@@ -51,7 +51,9 @@ class RateLimiter(Proxy):
         start = time.monotonic()
         granted: float = await request(timeout=timeout)
         waited = time.monotonic() - start
-        if waited > LATE_SECONDS and is_late(await self._call("now") - granted, cost, self._limit):
+        if waited > FRESH_SECONDS and is_stale(
+            await self._call("now") - granted, cost, self._limit
+        ):
             granted = await request(timeout=timeout and max(0, timeout - waited))
         return granted
 

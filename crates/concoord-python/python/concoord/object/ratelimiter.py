@@ -8,8 +8,8 @@ theoretical arrival time (TAT). Each granted unit moves the TAT one interval (`p
 future. A request is granted if the TAT then lies at most `burst` intervals after the present. A key
 whose TAT has passed needs no state.
 
-Each request contains its limit, so the object has no configuration. All times are nanoseconds of
-log time, which never runs faster than real time.
+Each request contains its limit, so the object has no configuration. Names that end in `_ns`, and
+the TATs, are nanoseconds of log time, which never runs faster than real time.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class RateLimiter:
         *,
         _concoord_command: Command,
     ) -> float:
-        """Wait until the limit of `key` allows `cost` units. Return the time of day of the grant.
+        """Wait until the limit of `key` allows `cost` units. Return the wall clock time then.
 
         Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would be longer.
         """
@@ -105,7 +105,7 @@ class RateLimiter:
         raise BlockingReturn
 
     def now(self) -> float:
-        """Return the time of day, so that a client can find out how old its grant is."""
+        """Return the wall clock time, so that a client can find out how old its grant is."""
         return time.time()
 
     @concoord.readonly

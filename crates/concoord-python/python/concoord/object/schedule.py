@@ -14,7 +14,7 @@ The object has one due time, and at most one client holds it:
 3. `complete` replaces it by the next due time.
 4. If the holder calls `release` or its session ends, the next waiter gets the same due time.
 
-All times are milliseconds since 1970.
+Due times are wall clock times, in milliseconds since 1970. `timeout` and `delay` are seconds.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from concoord._waits import Command
 
 CHECK_INTERVAL_MS = 10_000
-"""How often the object checks the time of day while clients wait.
+"""How often the object checks the wall clock time while clients wait.
 
 Timers use log time, which stands still without a leader. One long timer would fire late.
 """
@@ -60,13 +60,13 @@ class Schedule:
         self.rule: dict[str, Any] | None = None
         self.due_ms = 0
         self.attempts = 0
-        """How often `due_ms` was given out."""
+        """How often `due_ms` was assigned."""
         self.failures = 0
         """How many of these attempts ended with `release`."""
-        self.retry_ms = 0
+        self.retry_at_ms = 0
         """The earliest time of the next attempt."""
-        self.given_ms = 0
-        """The latest due time that was given out."""
+        self.last_assigned_ms = 0
+        """The latest due time that was assigned."""
         self.new_rule_due_ms: int | None = None
         """The first due time of a rule that was defined during the current run."""
         self.holder: Request | None = None
@@ -76,14 +76,16 @@ class Schedule:
         self.timer: int | None = None
 
     def now(self) -> int:
-        """Return the time of the cluster. A read-only method would return that of the last call."""
+        """Return the wall clock time.
+
+        This method is not read-only, because those see the time of the last log entry.
+        """
         return _now_ms()
 
     def define(self, rule: dict[str, Any], first_due_ms: int) -> bool:
-        """Set the rule, unless the schedule has it already.
+        """Set the rule. Return whether the schedule has it now.
 
-        Return False, and change nothing, unless `first_due_ms` is later than all due times that
-        were given out.
+        A different rule is refused unless `first_due_ms` is later than all assigned due times.
         """
         if not isinstance(rule, dict):
             message = f"a rule is a dict, not {type(rule).__name__}"
@@ -91,7 +93,7 @@ class Schedule:
         _check_time(first_due_ms, after_ms=0)
         if rule == self.rule:
             return True
-        if first_due_ms <= self.given_ms:
+        if first_due_ms <= self.last_assigned_ms:
             return False
         self.rule = rule
         if self.attempts:
@@ -109,7 +111,7 @@ class Schedule:
             check_seconds("timeout", timeout)
         request = Request(_concoord_command.client.session, request_id)
         if not self.waiters and self._remaining_ms() == 0:
-            return self._give_to(request)
+            return self._assign(request)
         if timeout == 0:
             return None
         if timeout is not None:
@@ -130,11 +132,11 @@ class Schedule:
         return True
 
     def release(self, token: int, delay: float = 0) -> bool:
-        """Give the run out again after `delay` seconds. Return False as `complete` does."""
+        """Count a failure, and repeat the due time after `delay`. Check the token as above."""
         check_seconds("delay", delay)
         if not self._is_valid(token):
             return False
-        self.holder, self.retry_ms = None, _now_ms() + math.ceil(delay * 1000)
+        self.holder, self.retry_at_ms = None, _now_ms() + math.ceil(delay * 1000)
         self.failures += 1
         self._dispatch()
         return True
@@ -172,7 +174,7 @@ class Schedule:
         self._dispatch()
 
     def __concoord_lost__(self, session: int) -> None:
-        """Forget the waiters of a session, and release its run."""
+        """Forget the waiters of a session, and repeat its due time. This is no failure."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove(command)
         if self.holder and self.holder.session == session:
@@ -180,7 +182,7 @@ class Schedule:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        """Give the run to the first waiter if it is due. Otherwise set a timer."""
+        """Assign the due time to the first waiter if it has come. Otherwise set a timer."""
         if self.timer is not None:
             concoord.cancel_later(self.timer)
             self.timer = None
@@ -189,7 +191,7 @@ class Schedule:
             return
         if remaining_ms == 0:
             first = next(iter(self.waiters))
-            concoord.wake(first, self._give_to(self._remove(first)))
+            concoord.wake(first, self._assign(self._remove(first)))
         else:
             # All schedules check at the same times, so that one log entry serves them all.
             check_ms = CHECK_INTERVAL_MS - _now_ms() % CHECK_INTERVAL_MS
@@ -199,10 +201,10 @@ class Schedule:
         """Return the time until the run is due; None without a rule, or while it is held."""
         if self.rule is None or self.holder:
             return None
-        return max(0, max(self.due_ms, self.retry_ms) - _now_ms())
+        return max(0, max(self.due_ms, self.retry_at_ms) - _now_ms())
 
-    def _give_to(self, request: Request) -> dict[str, Any]:
-        self.holder, self.given_ms = request, self.due_ms
+    def _assign(self, request: Request) -> dict[str, Any]:
+        self.holder, self.last_assigned_ms = request, self.due_ms
         self.attempts += 1
         # Tokens start from the time, so they also grow if the object is removed and created again.
         self.token = max(self.token + 1, _now_ms() * 1000)

@@ -16,17 +16,17 @@ if TYPE_CHECKING:
 
 __all__ = ["RateLimiter"]
 
-LATE_SECONDS = 0.2
-"""A grant that reaches its caller within this time is never late."""
+FRESH_SECONDS = 0.2
+"""A caller always uses a grant that is younger than this."""
 
 
-def is_late(age: float, cost: int, limit: dict[str, float]) -> bool:
+def is_stale(age: float, cost: int, limit: dict[str, float]) -> bool:
     """Return whether a grant is so old that its caller must ask for another one.
 
     After a pause of the client or its network, the grants of all its waiters arrive at once. A
     caller asks again only once, so that it also proceeds over a slow network.
     """
-    return age > max(LATE_SECONDS, cost * limit["per"] / limit["rate"])
+    return age > max(FRESH_SECONDS, cost * limit["per"] / limit["rate"])
 
 
 class RateLimiter(Proxy):
@@ -56,9 +56,8 @@ class RateLimiter(Proxy):
     ) -> None:
         """Connect to the replicas, as `Proxy` does. Allow each key `rate` units in `per` seconds.
 
-        With `burst=1`, grants are at least `per / rate` seconds apart. With a larger `burst`, a key
-        that was idle gets that many units at once, so `per` seconds may contain `burst - 1` units
-        more than `rate`.
+        With `burst=1`, grants are at least `per / rate` seconds apart. An idle key can use `burst`
+        units without waiting. So a window of `per` seconds can have up to `rate + burst - 1` units.
         """
         check_limit(rate, per, burst)
         super().__init__(bootstrap, timeout, name, session)
@@ -67,18 +66,18 @@ class RateLimiter(Proxy):
     def acquire(self, key: str | int = "", *, cost: int = 1, timeout: float | None = None) -> float:
         """Wait until the limit of `key` allows `cost` units, and use them. There is no release.
 
-        Callers of one key are served in order. Return the time of the grant, in seconds since 1970
-        by the clock of the cluster. Raise `RateLimitedError` after `timeout` seconds, or at once if
-        the wait would be longer. `cost` may not exceed `burst`.
+        Callers of one key are served in order. Return the wall clock time of the grant, in seconds
+        since 1970. Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would
+        be longer. `cost` may not exceed `burst`.
         """
         request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
         start = time.monotonic()
         granted: float = request(timeout=timeout)
         waited = time.monotonic() - start
         # In a batch, a call has no result yet.
-        if granted and waited > LATE_SECONDS:
+        if granted and waited > FRESH_SECONDS:
             age = self._call("now") - granted
-            if is_late(age, cost, self._limit):
+            if is_stale(age, cost, self._limit):
                 granted = request(timeout=timeout and max(0, timeout - waited))
         return granted
 

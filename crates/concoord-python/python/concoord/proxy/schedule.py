@@ -1,4 +1,4 @@
-"""The proxy of a `Schedule`. It computes the due times, and the replicas give them out."""
+"""The proxy of a `Schedule`. It computes the due times, and the replicas assign them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Schedule(Proxy):
     >>> report.run_forever(lambda run: print("report for", run.due))
 
     Each due time goes to one client. If that client dies before it completes the run, another one
-    gets the same due time. The next due time waits until then.
+    gets the same due time. The next due time is not assigned until the current one is completed.
 
     The replicas must host the class: `-o concoord.object.schedule.Schedule`.
     """
@@ -79,14 +79,14 @@ class Schedule(Proxy):
           1970, so `every=3600` is due at each full hour of UTC.
         - `cron`: an expression such as `"30 3 * * MON-FRI"`. It needs the package `cronsim`.
         - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
-        - `catch_up`: whether each missed due time gets a run. Otherwise one late run replaces all.
+        - `catch_up`: whether each missed due time gets a run. If False, only the oldest one does.
 
         A rule that differs from the schedule's replaces it. Without `every` and `cron`, the proxy
         uses the rule that another one has set.
         """
         rule = _Rule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
-        # Repeat if a later due time of the old rule was given out between the two calls.
+        # Repeat if a later due time of the old rule was assigned between the two calls.
         while rule and not self._call("define", vars(rule), rule.after(self._call("now"))):
             pass
 
@@ -104,29 +104,30 @@ class Schedule(Proxy):
             reply = self._call("take", request_id, timeout)
             return None if reply is None else Run(self, reply)
         except BaseException:
-            # The cluster may have given out the run, and the caller does not get it.
+            # The cluster may have assigned the run, and the caller does not get it.
             _send_in_background(self._client, "cancel", request_id)
             raise
 
     def run_forever(
-        self, job: Callable[[Run], object], *, attempts: int = 3, retry_delay: float = 10
+        self, job: Callable[[Run], object], *, max_failures: int = 3, retry_delay: float = 10
     ) -> None:
         """Call `job(run)` for each due time that this thread gets, until the proxy is closed.
 
-        If `job` raises an exception, the run is given out again after `retry_delay` seconds. If it
-        has failed `attempts` times, the schedule continues with the next due time instead. Such
-        failures, and the loss of contact with the cluster, are logged to `concoord.schedule`.
+        If `job` raises an exception, the due time is assigned again after `retry_delay` seconds.
+        After `max_failures` exceptions, the schedule continues with the next due time instead. An
+        attempt whose process dies does not count. Exceptions, and the loss of contact with the
+        cluster, are logged to `concoord.schedule`.
         """
         if inspect.iscoroutinefunction(job):
             raise TypeError(_NOT_AWAITED)
-        if not isinstance(attempts, int) or attempts < 1:
-            message = f"attempts must be a positive int, not {attempts!r}"
+        if not isinstance(max_failures, int) or max_failures < 1:
+            message = f"max_failures must be a positive int, not {max_failures!r}"
             raise ValueError(message)
         check_seconds("retry_delay", retry_delay)
         while True:
             try:
                 with self.take() as run:
-                    _attempt(job, run, retry_delay if run.failures + 1 < attempts else None)
+                    _attempt(job, run, retry_delay if run.failures + 1 < max_failures else None)
             except ClosedError:
                 return
             except LockLost as error:
@@ -153,7 +154,7 @@ class Run:
     token: int
     """The fencing token. It is greater than those of all earlier runs of this schedule."""
     attempt: int
-    """How often this due time was given out, including this run. It also counts dead clients."""
+    """The number of this attempt, from 1. Attempts of clients that died count, too."""
     failures: int
     """How many of the earlier attempts were released, for example after an exception."""
 
@@ -172,13 +173,13 @@ class Run:
     def complete(self) -> None:
         """Record that the job is done. The schedule continues with its next due time.
 
-        Raise `LockLost` if this client has lost the run, so that another one gets it. After other
-        errors, the proxy continues to send the completion in the background.
+        Raise `LockLost` if this client no longer holds the run. Another client then repeats the due
+        time. After other errors, the proxy continues to send the completion in the background.
         """
         self._end("complete", self._next_due_ms)
 
     def release(self, delay: float = 0) -> None:
-        """Give the due time out again after `delay` seconds. It may raise `LockLost`, too."""
+        """Repeat the due time after `delay` seconds. Raise `LockLost` as `complete` does."""
         check_seconds("delay", delay)
         self._end("release", delay)
 
@@ -190,13 +191,13 @@ class Run:
         try:
             is_valid = self._client.call(method, self.token, argument)
         except SessionExpiredError as error:
-            message = f"{self!r} may be given out again: the session of this client has ended"
+            message = f"{self!r} may be assigned again: the session of this client has ended"
             raise LockLost(message, "session ended") from error
         except BaseException:
             _send_in_background(self._client, method, self.token, argument)
             raise
         if not is_valid:
-            message = f"{self!r} was lost before it ended, so its due time is given out again"
+            message = f"{self!r} was lost before it ended, so its due time is assigned again"
             raise LockLost(message, "session ended")
 
     def __enter__(self) -> Self:
@@ -234,7 +235,7 @@ def _attempt(job: Callable[[Run], object], run: Run, retry_delay: float | None) 
 def _send_in_background(client: Client, method: str, *args: Any) -> None:
     """Repeat a call until the cluster answers it. The caller does not wait, so Ctrl-C works.
 
-    A session may outlast an outage of the cluster. It would then hold its run for ever.
+    Without the repetition, a session that survives an outage would hold its run for ever.
     """
 
     def repeat(future: Future[Any]) -> None:
