@@ -1,8 +1,12 @@
 # In the root of the checkout: docker build -f deploy/Dockerfile -t concoord .
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-pip
-COPY . /source
-RUN pip wheel /source --no-deps --wheel-dir /wheels
+WORKDIR /source
+# Only these files, so that a change of your class or of deploy/ does not compile ConCoord again.
+COPY Cargo.toml Cargo.lock pyproject.toml README.md LICENSE ./
+COPY crates crates
+COPY examples examples
+RUN pip wheel . --no-deps --wheel-dir /wheels
 
 FROM python:3.13-slim-bookworm
 RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
