@@ -24,7 +24,6 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 REPLICAS = 3
-CRATES = ("concoord-server", "concoord", "concoord-core")
 COUNTER = "concoord.object.counter.Counter"
 TICKS = os.sysconf("SC_CLK_TCK")
 CLONE_NEWNET = 0x4000_0000  # <sched.h>
@@ -72,10 +71,12 @@ def build(revision: str | None) -> Path:
             run("git", "-C", str(ROOT), "worktree", "add", "--detach", str(tree), commit)
     # Both revisions share one target folder, so that dependencies are built once. Remove our own
     # crates first: Cargo would mistake those of the other revision for current ones.
-    ours = [word for crate in CRATES for word in ("--package", crate)]
     environment = {**os.environ, "CARGO_TARGET_DIR": str(target)}
     cargo = shutil.which("cargo") or "cargo"
-    for command in (["clean", "--release", *ours], ["build", "--release", "--package", CRATES[0]]):
+    manifest = f"--manifest-path={tree / 'Cargo.toml'}"
+    workspace = json.loads(run(cargo, "metadata", "--no-deps", "--format-version=1", manifest))
+    ours = [f"--package={crate['name']}" for crate in workspace["packages"]]
+    for command in (["clean", "--release", *ours], ["build", "--release", "-p", "concoord-server"]):
         subprocess.run([cargo, *command], cwd=tree, check=True, env=environment)
     programs.mkdir(exist_ok=True)
     shutil.copy2(target / "release" / "concoord", program)
