@@ -367,7 +367,13 @@ def _free_host() -> str:
     # Each replica has its own address. So no other process can get the port of a dead replica, and
     # a partition can identify a replica by its address.
     number = (os.getpid() * 251 + next(_HOSTS)) % 0xFFFFFD + 2
-    return "127." + ".".join(str(byte) for byte in number.to_bytes(3, "big"))
+    host = "127." + ".".join(str(byte) for byte in number.to_bytes(3, "big"))
+    try:
+        _free_port(host)
+    except OSError:
+        # By default, macOS and BSD have no other loopback address.
+        return "127.0.0.1"
+    return host
 
 
 def _free_port(host: str) -> int:
