@@ -1,12 +1,13 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo test test-upgrade test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo test test-upgrade test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
 	@echo 'make test                       all checks and tests that this machine has the tools for'
 	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
-	@echo 'make test-long                  make test-slow, make sim and make torture'
+	@echo 'make test-long                  make test-slow, make test-portable, make sim and make torture'
 	@echo 'make test-slow                  schedules and rate limits under faults; the simulation finds planted bugs'
+	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
@@ -26,12 +27,15 @@ test:
 test-upgrade:
 	@scripts/test upgrade
 
-test-long: test-slow sim torture
+test-long: test-slow test-portable sim torture
 
 test-slow:
 	@scripts/test wheel
 	@.venv/bin/pytest -m long -s
 	@scripts/planted
+
+test-portable:
+	@scripts/test-portable
 
 site:
 	@PYTEST_ADDOPTS='-m pages' scripts/test wheel pytest site

@@ -6,7 +6,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use concoord_core::view::{Member, ReplicaId};
-use rustix::process::setpriority_process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -96,8 +95,7 @@ pub fn start(
         }
     };
     thread::Builder::new().name("dns".into()).spawn(move || {
-        // On Linux this changes the priority of this thread alone.
-        if let Err(error) = setpriority_process(None, NICE) {
+        if let Err(error) = concoord_os::set_thread_priority(NICE) {
             tracing::debug!("the name server's thread has the priority of others: {error}");
         }
         runtime.block_on(update_zone);

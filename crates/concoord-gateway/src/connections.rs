@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -151,7 +152,7 @@ async fn serve_socket(
     stream.set_nodelay(true)?;
     let probes = TcpKeepalive::new().with_time(DEAD_TIMEOUT / 3).with_interval(DEAD_TIMEOUT / 3);
     SockRef::from(&stream).set_tcp_keepalive(&probes)?;
-    SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_TIMEOUT))?;
+    concoord_os::set_unacknowledged_timeout(stream.as_fd(), DEAD_TIMEOUT)?;
     match tls {
         Some(tls) => {
             let stream = timeout(HEAD_TIMEOUT, tls.accept(stream)).await??;

@@ -1,11 +1,12 @@
 //! The results of calls for which no thread waits in native code.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
 use concoord::{Completion, CompletionQueue};
 use pyo3::prelude::*;
-use rustix::event::{EventfdFlags, eventfd};
+use rustix::io::ioctl_fionbio;
 
 use crate::client::to_exception;
 use crate::value::to_python;
@@ -17,22 +18,21 @@ pub(crate) struct Gather(pub(crate) Inbox);
 /// The replies of calls, with a file descriptor that is readable while there are some.
 pub(crate) struct Inbox {
     pub(crate) gathered: Arc<CompletionQueue>,
-    pub(crate) event: Arc<OwnedFd>,
+    pub(crate) event: Arc<Event>,
     process: u32,
 }
 
 impl Inbox {
     pub(crate) fn new() -> PyResult<Self> {
-        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
-        let event = Arc::new(eventfd(0, flags).map_err(std::io::Error::from)?);
+        let event = Arc::new(Event::new()?);
         let woken = Arc::clone(&event);
-        let gathered = Arc::new(CompletionQueue::new(Box::new(move || set(&woken))));
+        let gathered = Arc::new(CompletionQueue::new(Box::new(move || woken.set())));
         Ok(Self { gathered, event, process: std::process::id() })
     }
 
     /// Makes the descriptor readable.
     pub(crate) fn wake(&self) {
-        set(&self.event);
+        self.event.set();
     }
 
     /// Whether a parent process created this. A forked child must not reset the event, which the
@@ -46,14 +46,37 @@ impl Inbox {
             return Vec::new();
         }
         // Reset the event first, so that a reply after `take` sets it again.
-        rustix::io::read(&*self.event, &mut [0; 8]).ok();
+        self.event.reset();
         self.gathered.take()
     }
 }
 
-fn set(event: &OwnedFd) {
-    // The write fails only if the counter would exceed a `u64`. The event is then set anyway.
-    rustix::io::write(event, &1_u64.to_ne_bytes()).ok();
+/// A pipe that is readable while the event is set.
+pub(crate) struct Event(PipeReader, PipeWriter);
+
+impl Event {
+    fn new() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        ioctl_fionbio(&reader, true)?;
+        ioctl_fionbio(&writer, true)?;
+        Ok(Self(reader, writer))
+    }
+
+    fn set(&self) {
+        // The write fails only if the pipe is full. The event is then set anyway.
+        (&self.1).write_all(&[1]).ok();
+    }
+
+    fn reset(&self) {
+        let mut bytes = [0; 64];
+        while (&self.0).read(&mut bytes).is_ok_and(|count| count == bytes.len()) {}
+    }
+}
+
+impl AsRawFd for Event {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
 }
 
 #[pymethods]

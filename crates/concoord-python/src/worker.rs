@@ -2,8 +2,8 @@
 //!
 //! The worker receives frames of [`ToWorker`] and sends frames of [`FromWorker`] over the socket
 //! that is its standard input. It ends when the replica closes the socket. The part in Python
-//! (imports, clock, forks) is `concoord._worker`. The worker has one thread, because it forks to
-//! write snapshots.
+//! (imports, clock, forks) is `concoord._worker`. The worker does its work in one thread, because
+//! it forks to write snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSliceMut, PipeReader, Read, Write};
@@ -29,8 +29,9 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use rustix::cmsg_space;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::Signal;
 
 use crate::interface::{self, InterfaceTuple};
 use crate::value::{arguments_to_python, from_python, raised};
@@ -73,10 +74,16 @@ impl Worker {
     /// replica, even during a call that never ends.
     #[new]
     fn new() -> PyResult<Self> {
-        set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
+        concoord_os::signal_on_parent_death(Signal::KILL)?;
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         socket.peer_addr()?;
         Ok(Self(Mutex::new(Some(socket))))
+    }
+
+    /// Gives the programs that this process executes the same addresses in each run, if possible.
+    #[staticmethod]
+    fn disable_address_randomization() -> PyResult<()> {
+        Ok(concoord_os::disable_address_randomization()?)
     }
 
     /// Executes the requests of the replica with `host` until the connection is closed.
@@ -560,10 +567,13 @@ fn receive(
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let into = &mut [IoSliceMut::new(&mut buffer)];
     // The kernel never combines the data of two messages with descriptors in one read.
-    let count = recvmsg(socket, into, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
+    let count = recvmsg(socket, into, &mut ancillary, RecvFlags::empty())?.bytes;
     for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-            pipes.extend(descriptors);
+            for pipe in descriptors {
+                fcntl_setfd(&pipe, FdFlags::CLOEXEC)?;
+                pipes.push_back(pipe);
+            }
         }
     }
     incoming.extend_from_slice(buffer.get(..count).unwrap_or_default());

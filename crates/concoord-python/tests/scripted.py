@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import struct
 import threading
 
 from frames import Reader, frame, text, varint
 
-from concoord._concoord import decode, encode
+from concoord._concoord import IS_PORTABLE, decode, encode
 from concoord._interface import interface_of
 
 NO_SUCH_METHOD = 4
+
+
+def _socket_name(address: str) -> str:
+    """Return a free name at which clients look for the Unix socket of a replica."""
+    if not IS_PORTABLE:
+        return f"\0concoord/{address}"
+    path = f"/tmp/concoord-{os.geteuid()}/{address}"
+    os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+    with contextlib.suppress(FileNotFoundError):
+        os.remove(path)
+    return path
 
 
 class ScriptedReplica:
@@ -27,7 +39,7 @@ class ScriptedReplica:
         self._reserved = socket.create_server(("127.0.0.1", 0))
         self.port = self._reserved.getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
-        self.listener = socket.create_server(f"\0concoord/{self.address}", family=socket.AF_UNIX)
+        self.listener = socket.create_server(_socket_name(self.address), family=socket.AF_UNIX)
         self._connections: list[socket.socket] = []
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()

@@ -11,6 +11,7 @@ import pytest
 import tutorial
 from machine import IS_POSSIBLE, TOOLS, Machine
 
+from concoord._concoord import IS_PORTABLE
 from concoord.exception import AccessDeniedError
 from concoord.proxy.counter import Counter
 
@@ -63,7 +64,8 @@ def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
         replica.connect("\0concoord/127.0.0.1:14000")
         replica.send(bytes(2))
         print(replica.recv(1000))"""
-    assert "the replica belongs to user ann" in machine.run("bob", "python", stdin=raw)
+    if not IS_PORTABLE:  # otherwise bob can't reach the socket
+        assert "the replica belongs to user ann" in machine.run("bob", "python", stdin=raw)
     machine.run("bob", "concoord key show")
     assert "concoord key client" in machine.run("bob", "concoord call increment", code=8)
 

@@ -11,6 +11,7 @@ import frames
 import pytest
 from frames import CallInfo, Raised, Refused, WorkerProcess
 
+from concoord._concoord import IS_PORTABLE
 from concoord.exception import NonDeterministicError, RemoteError
 
 
@@ -355,7 +356,7 @@ def test_worker_starts_with_a_deterministic_environment(tmp_path) -> None:
     with WorkerProcess("looks.Looks", folder=tmp_path) as worker:
         hashed, zone, personality, marked, typed = worker.call("at")
         assert zone == "UTC"
-        assert int(personality, 16) & 0x0040000, "address randomization is off"
+        assert bool(int(personality, 16) & 0x0040000) != IS_PORTABLE, "no address randomization"
         assert not marked
         assert typed == ""
         with WorkerProcess("looks.Looks", folder=tmp_path) as other:

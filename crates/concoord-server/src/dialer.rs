@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use concoord_auth::{Channel, ClusterKey, Identity, Token};
 use concoord_core::address::Address;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
-use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -153,7 +153,7 @@ impl Dialer {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         stream.set_nodelay(true)?;
-        SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED))?;
+        concoord_os::set_unacknowledged_timeout(stream.as_fd(), UNACKNOWLEDGED)?;
         Ok(stream)
     }
 }

@@ -19,7 +19,6 @@ use concoord_core::durable::{Recovered, Snapshot};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_core::snapshot::SnapshotMetadata;
 use concoord_core::view::{Member, ReplicaId, Role, View};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
@@ -110,7 +109,9 @@ pub async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     config.check()?;
-    raise_file_limit();
+    if let Err(error) = concoord_os::raise_file_limit() {
+        tracing::debug!("the limit on open files can't be raised: {error}");
+    }
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
@@ -567,14 +568,4 @@ fn log(level: tracing::Level, text: &str) {
 
 fn random() -> io::Result<u64> {
     getrandom::u64().map_err(io::Error::other)
-}
-
-/// Raises the limit on open files as far as allowed. Each connection needs a file descriptor, and
-/// the default limit is lower than the number of connections that a replica serves.
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::debug!("the limit on open files stays at {:?}: {error}", limit.current);
-    }
 }

@@ -17,7 +17,6 @@ use concoord_core::limits::CONNECTION_CALLS_MAX;
 use concoord_core::protocol::Status;
 use concoord_core::replica::{Action, Event, WorkerAction};
 use concoord_core::view::RemovalReason;
-use rustix::param::page_size;
 use rustix::time::{ClockId, clock_gettime};
 
 use self::exposition::Exposition;
@@ -243,17 +242,10 @@ fn add_process(to: &mut Exposition) {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     let cpu_seconds = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
     to.counter("process_cpu_seconds_total", "Processor time, user and system.", cpu_seconds);
-    if let Some(bytes) = resident_bytes() {
+    if let Some(bytes) = concoord_os::resident_bytes() {
         to.gauge("process_resident_memory_bytes", "Resident memory.", bytes);
     }
-    if let Ok(files) = fs::read_dir("/proc/self/fd") {
+    if let Ok(files) = fs::read_dir("/dev/fd") {
         to.gauge("process_open_fds", "Open file descriptors.", files.count());
     }
-}
-
-/// Returns the resident memory of this process, according to proc_pid_statm(5).
-fn resident_bytes() -> Option<usize> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: usize = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * page_size())
 }

@@ -161,7 +161,7 @@ fn receive(socket: &UnixStream, pending: &mut BytesMut, pipes: &mut VecDeque<Fil
     let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(4))];
     let mut beside = RecvAncillaryBuffer::new(&mut space);
     let parts = &mut [IoSliceMut::new(&mut chunk)];
-    let Ok(received) = recvmsg(socket, parts, &mut beside, RecvFlags::CMSG_CLOEXEC) else {
+    let Ok(received) = recvmsg(socket, parts, &mut beside, RecvFlags::empty()) else {
         return 0;
     };
     for message in beside.drain() {

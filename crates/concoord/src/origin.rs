@@ -7,10 +7,7 @@ use concoord_core::call::Origin;
 
 /// Returns the host, process id and program of this client.
 pub(crate) fn here() -> Origin {
-    static HOST: LazyLock<String> = LazyLock::new(|| {
-        let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-        name.map_or_else(|_| String::new(), |name| name.trim_end().to_owned())
-    });
+    static HOST: LazyLock<String> = LazyLock::new(concoord_os::host_name);
     static PROGRAM: LazyLock<String> =
         LazyLock::new(|| program(std::env::args_os().map(into_text)));
     Origin {

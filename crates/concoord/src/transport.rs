@@ -1,12 +1,11 @@
 //! The two ways from a client to a replica: a Unix socket on the same host, and TLS.
 //!
 //! A Unix socket takes less processor time, and needs no key: the kernel tells each end the user of
-//! the other one. The socket's name contains the address of the replica. The name is abstract: it
-//! belongs to the network namespace, as the address does, and disappears with the process.
+//! the other one. The socket's name contains the address of the replica.
 //!
-//! Any user may take that name before the replica does, to steal tokens or to grant false locks. So
-//! a client uses the socket only if the other end runs as root, as the client's user, or as the
-//! user who called sudo. Otherwise it uses TLS, where the replica must prove that it has the
+//! On Linux, any user may take that name before the replica does, to steal tokens or to grant false
+//! locks. So a client uses the socket only if the other end runs as root, as the client's user, or
+//! as the user who called sudo. Otherwise it uses TLS, where the replica must prove that it has the
 //! cluster key.
 //!
 //! The client reads its key file for each connection. So it follows a key rotation without a
@@ -14,18 +13,10 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 
 use concoord_auth::{Channel, Credentials, KEY_FILE_VARIABLE, User};
-use rustix::net::sockopt::socket_peercred;
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
-};
 use rustix::process::{Uid, geteuid};
-
-/// Maximum connections that the replica has not accepted yet.
-const BACKLOG: i32 = 1024;
 
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
 /// The listener does not block.
@@ -33,10 +24,7 @@ const BACKLOG: i32 = 1024;
 /// # Errors
 /// If another process uses the name.
 pub fn listen_on_same_host(address: SocketAddr) -> io::Result<UnixListener> {
-    let socket = socket()?;
-    bind(&socket, &name(address)?)?;
-    listen(&socket, BACKLOG)?;
-    Ok(socket.into())
+    concoord_os::listen_locally(&address.to_string())
 }
 
 /// Connects to the replica at that address if it runs on this host and can be trusted. Does not
@@ -71,9 +59,7 @@ pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
     // This bind fails unless the address belongs to this host. The address may have moved to
     // another host since the replica started here.
     UdpSocket::bind((address.ip(), 0))?;
-    let socket = socket()?;
-    connect(&socket, &name(address)?)?;
-    let replica_uid = socket_peercred(&socket)?.uid;
+    let (socket, replica_uid) = concoord_os::connect_locally(&address.to_string())?;
     if replica_uid != geteuid() && !User::current().trusts(replica_uid.as_raw()) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -124,15 +110,6 @@ pub fn describe_denial(reason: &io::Error, credentials: &Credentials) -> String 
     )
 }
 
-fn socket() -> io::Result<OwnedFd> {
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    Ok(socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?)
-}
-
-fn name(address: SocketAddr) -> io::Result<SocketAddrUnix> {
-    Ok(SocketAddrUnix::new_abstract_name(format!("concoord/{address}").as_bytes())?)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
@@ -155,5 +132,6 @@ mod tests {
         assert!(connect_on_same_host("127.9.9.9:14001".parse().unwrap()).is_err());
         drop(listener);
         assert!(connect_on_same_host(address).is_err());
+        assert!(listen_on_same_host(address).is_ok(), "the name is free again");
     }
 }

@@ -7,6 +7,7 @@ from concoord._worker import Host
 
 __all__ = [
     "FINGERPRINT_BYTES_MAX",
+    "IS_PORTABLE",
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
     "Client",
@@ -27,6 +28,9 @@ __all__ = [
 
 __version__: Final[str]
 """The version of this package."""
+
+IS_PORTABLE: Final[bool]
+"""Whether this build uses the portable alternatives to the facilities of Linux."""
 
 SPECIAL_METHODS: Final[tuple[str, ...]]
 """The special methods that clients may call if the class defines them."""
@@ -208,6 +212,9 @@ class Worker:
 
     def __new__(cls) -> Worker:
         """Take over the socket that is standard input. The process now dies with the replica."""
+    @staticmethod
+    def disable_address_randomization() -> None:
+        """Give the programs that this process executes the same addresses, if possible."""
     def serve(self, host: Host, /) -> None:
         """Execute the requests of the replica with `host` until the connection is closed."""
 

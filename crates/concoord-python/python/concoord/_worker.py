@@ -44,8 +44,6 @@ STARTED = "CONCOORD_WORKER"
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 """Set by `concoord.testing`: check that read-only methods change nothing, which slows each call."""
 
-ADDR_NO_RANDOMIZE = 0x0040000
-
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
 
@@ -390,18 +388,16 @@ def _restart_deterministic() -> None:
     if STARTED in os.environ:
         del os.environ[STARTED]
         return
-    with contextlib.suppress(ImportError, OSError, AttributeError):
-        import ctypes
-
-        # If a sandbox forbids this, only classes that print or sort addresses are affected.
-        ctypes.CDLL(None).personality(ADDR_NO_RANDOMIZE)
+    # If a sandbox forbids this, only classes that print or sort addresses are affected.
+    with contextlib.suppress(OSError):
+        Worker.disable_address_randomization()
     _close_files_on_exec()
     os.execve(sys.executable, sys.orig_argv, {**os.environ, **wanted})  # noqa: S606 - this program
 
 
 def _close_files_on_exec() -> None:
     """Give up the files that the replica has inherited itself. They may contain credentials."""
-    for path in Path("/proc/self/fd").glob("*"):
+    for path in Path("/dev/fd").glob("*"):
         if int(path.name) > sys.stderr.fileno():
             # The descriptor that listed the folder is closed already.
             with contextlib.suppress(OSError):

@@ -100,7 +100,7 @@ fn parse_ip(name: &str) -> Result<IpAddr, Failure> {
 
 /// Returns the address to which the name of this host resolves, or the loopback address.
 pub(super) fn host_address() -> IpAddr {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = concoord_os::host_name();
     let address = look_up(&name).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     if address.is_loopback() {
         note(format!(

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord_gateway::{Certificate, GatewayConfig};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 
 use super::cluster_options::BOOTSTRAP;
@@ -82,7 +81,6 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
 
 /// Each HTTP connection and each session needs a file descriptor.
 pub(super) fn raise_file_limit() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // If this fails, the gateway serves fewer clients.
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap_or_default();
+    concoord_os::raise_file_limit().unwrap_or_default();
 }

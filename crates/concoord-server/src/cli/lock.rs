@@ -119,10 +119,10 @@ pub(super) fn semaphore(options: &Semaphore, program: &[OsString]) -> Result<u8,
 }
 
 pub(super) fn elect(options: &Elect, program: &[OsString]) -> Result<u8, Failure> {
-    let value = options.value.clone().unwrap_or_else(|| {
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        format!("{host}:{}", std::process::id())
-    });
+    let value = options
+        .value
+        .clone()
+        .unwrap_or_else(|| format!("{}:{}", concoord_os::host_name(), std::process::id()));
     hold(&options.common, program, ResourceKind::Election, None, Value::Str(value))
 }
 

@@ -10,7 +10,6 @@ mod call;
 mod check;
 mod client_errors;
 mod cluster_options;
-mod descendants;
 mod dev;
 mod dns;
 mod exit;

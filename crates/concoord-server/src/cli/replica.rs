@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::env;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net;
 use std::path::PathBuf;
@@ -20,7 +19,7 @@ use concoord_core::objects;
 use concoord_core::snapshot::SnapshotMetadata;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_route53::Route53Spec;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getppid};
 use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -219,7 +218,7 @@ pub(super) fn run(
 }
 
 fn end_with_parent(parent: i32) -> Result<(), Failure> {
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(Failure::failed)?;
+    concoord_os::signal_on_parent_death(Signal::KILL).map_err(Failure::failed)?;
     // The parent may have died before the request above.
     if getppid() != Pid::from_raw(parent) {
         return Err(Failure::failed("the parent process has ended"));
@@ -375,7 +374,7 @@ fn report_serving(address: &Address, is_witness: bool) {
 fn notify_systemd() -> io::Result<()> {
     let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match path.as_bytes().strip_prefix(b"@") {
-        Some(name) => net::SocketAddr::from_abstract_name(name)?,
+        Some(name) => concoord_os::abstract_address(name)?,
         None => net::SocketAddr::from_pathname(&path)?,
     };
     net::UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)

@@ -6,6 +6,7 @@
 
 use std::thread;
 
+use concoord_os::is_from_terminal;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use signal_hook::consts::signal;
 use signal_hook::iterator::SignalsInfo;
@@ -69,8 +70,9 @@ impl Signals {
             .spawn(move || {
                 for origin in signals.forever() {
                     let Some(signal) = Signal::from_named_raw(origin.signal) else { continue };
-                    // The kernel is the sender of signals that a key of the terminal causes.
-                    let is_of_terminal = matches!(origin.cause, Cause::Kernel);
+                    let is_from_kernel = matches!(origin.cause, Cause::Kernel);
+                    let sender = origin.process.and_then(|sender| Pid::from_raw(sender.pid));
+                    let is_of_terminal = is_from_terminal(signal, is_from_kernel, sender);
                     if received_tx.send(Received { signal, is_of_terminal }).is_err() {
                         return;
                     }

@@ -7,11 +7,11 @@
 //! concoord lock ──▶ concoord supervise ──▶ COMMAND ──▶ its descendants
 //! ```
 //!
-//! - If the first process dies, the kernel signals the supervisor, and the supervisor ends the
-//!   command. (The kernel watches the thread that started the supervisor. This is the main thread,
-//!   which ends with its process.)
+//! - If the first process dies, the supervisor receives a signal, and ends the command. (Linux
+//!   watches the thread that started the supervisor. This is the main thread, which ends with its
+//!   process.)
 //! - If the supervisor is killed, the first process ends the command.
-//! - Both adopt orphaned processes (`PR_SET_CHILD_SUBREAPER`), so that no descendant escapes.
+//! - Both track their descendants, so that they also find those whose parents have ended.
 //!
 //! Only if both are killed at the same time does the command continue.
 
@@ -20,11 +20,11 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpid, getppid, set_parent_process_death_signal};
+use concoord_os::{descendants, signal_on_parent_death, track_descendants};
+use rustix::process::{Pid, Signal, getpid, getppid};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use super::descendants::{adopt_orphans, descendants};
 use super::exit::{Exit, Failure};
 use super::output::note;
 use super::signals::{Received, Signals, send};
@@ -57,14 +57,13 @@ pub(super) struct Options {
 pub(super) fn run(options: &Options) -> Result<u8, Failure> {
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
-        set_parent_process_death_signal(Some(Signal::TERM)).map_err(Failure::failed)?;
-        adopt_orphans();
+        signal_on_parent_death(Signal::TERM).map_err(Failure::failed)?;
         // The parent may have died before the request above.
         if is_orphan(options) {
             return Ok(Exit::Lost as u8);
         }
         let (program, arguments) = options.command.split_first().expect("a command is required");
-        let mut command = Command::new(program)
+        let mut command = tracked(program)
             .args(arguments)
             .kill_on_drop(true)
             .spawn()
@@ -80,7 +79,7 @@ pub(super) fn run(options: &Options) -> Result<u8, Failure> {
                     return Ok(code(status));
                 }
                 received = signals.next() => {
-                    // The signal may be that of the kernel, or one to pass on.
+                    // The signal may be that of the parent's death, or one to pass on.
                     if is_orphan(options) {
                         note("concoord: the process that held the lock died; ending the command");
                         end(&mut command, &[], options.grace).await;
@@ -93,6 +92,15 @@ pub(super) fn run(options: &Options) -> Result<u8, Failure> {
             }
         }
     })
+}
+
+/// Returns a command whose descendants this process can find.
+fn tracked(program: &OsStr) -> Command {
+    let mut command = Command::new(program);
+    if let Err(error) = track_descendants(command.as_std_mut()) {
+        tracing::debug!("processes whose parents have ended may not be found: {error}");
+    }
+    command
 }
 
 /// Returns whether the parent has died. Then another process has adopted this one.
@@ -111,9 +119,8 @@ impl Supervised {
         environment: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         grace: Duration,
     ) -> Result<Self, Failure> {
-        adopt_orphans();
         let (own, arguments) = program.split_first().expect("this program has a name");
-        Command::new(own)
+        tracked(own)
             .args(arguments)
             .args(["supervise", "--parent", &getpid().as_raw_pid().to_string()])
             .args(["--grace", &grace.as_secs_f64().to_string(), "--"])

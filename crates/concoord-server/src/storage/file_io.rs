@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use concoord_core::wal::BLOCK;
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use concoord_os::{open_direct, preallocate};
 use rustix::io::Errno;
 
 /// Bytes that are written at a time when a segment is filled with zeros.
@@ -120,11 +120,8 @@ impl Segment {
     pub(super) fn create(path: &Path, bytes: u64) -> io::Result<()> {
         write_whole(path, Kind::Segment, |file| {
             maybe_fail("preallocate", Kind::Segment)?;
-            match fallocate(file, FallocateFlags::empty(), 0, bytes) {
-                // Some file systems don't support this. Then the zeros below allocate the space.
-                Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-                Err(error) => return Err(error.into()),
-            }
+            // Where this does nothing, the zeros below allocate the space.
+            preallocate(file, bytes)?;
             let zeros = vec![0; PIECE_BYTES];
             let mut at = 0;
             while at < bytes {
@@ -152,8 +149,7 @@ impl Segment {
     }
 
     fn open_direct(path: &Path) -> io::Result<File> {
-        let flags = flags(OFlags::DIRECT | OFlags::DSYNC);
-        let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path)?;
+        let file = open_direct(OpenOptions::new().read(true).write(true), path)?;
         // Some file systems open the file, but then fail to read or write single blocks.
         let mut probe = Buffer::default();
         let block = probe.clear(BLOCK);
@@ -205,10 +201,6 @@ fn is_invalid(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::INVAL)
 }
 
-fn flags(flags: OFlags) -> i32 {
-    i32::try_from(flags.bits()).expect("the kernel's flags fit an int")
-}
-
 /// Bytes that start at a multiple of the block size in memory, as direct I/O requires.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
@@ -247,7 +239,7 @@ pub(super) fn read_segment(path: &Path, buffer: &mut Buffer) -> io::Result<()> {
     let whole = usize::try_from(size).map_err(io::Error::other)?;
     let bytes = buffer.clear(whole.next_multiple_of(BLOCK));
     bytes.resize(bytes.len() + whole, 0);
-    let direct = OpenOptions::new().read(true).custom_flags(flags(OFlags::DIRECT)).open(path);
+    let direct = open_direct(OpenOptions::new().read(true), path);
     let read = direct.and_then(|file| file.read_exact_at(buffer.filled_mut(), 0));
     match read {
         Err(error) if is_invalid(&error) => File::open(path)?.read_exact_at(buffer.filled_mut(), 0),

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use concoord_core::protocol::Written;
 use rustix::cmsg_space;
+use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use rustix::pipe::fcntl_setpipe_size;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -133,7 +133,7 @@ pub(super) fn write(state: Bytes) -> io::Result<OwnedFd> {
 
 fn pipe() -> io::Result<(PipeReader, PipeWriter)> {
     let (from, to) = io::pipe()?;
-    if let Err(error) = fcntl_setpipe_size(&to, PIPE_BYTES) {
+    if let Err(error) = concoord_os::set_pipe_size(to.as_fd(), PIPE_BYTES) {
         tracing::debug!("the size of a pipe can't be changed: {error}");
     }
     Ok((from, to))
@@ -165,5 +165,10 @@ fn send_with_descriptor(
     let mut control = SendAncillaryBuffer::new(&mut space);
     let descriptors = [descriptor];
     assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "there is space for one");
-    Ok(sendmsg(socket, &[IoSlice::new(frame)], &mut control, SendFlags::NOSIGNAL)?)
+    // Rust and Python ignore SIGPIPE, so a closed socket only causes an error.
+    match sendmsg(socket, &[IoSlice::new(frame)], &mut control, SendFlags::empty()) {
+        // This is how macOS reports a socket that is too full for the descriptor.
+        Err(Errno::MSGSIZE) => Err(io::ErrorKind::WouldBlock.into()),
+        sent => Ok(sent?),
+    }
 }

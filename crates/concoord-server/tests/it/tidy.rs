@@ -95,6 +95,23 @@ fn only_one_file_names_the_consensus_library() {
 }
 
 #[test]
+fn only_one_crate_uses_facilities_of_linux() {
+    let names = "/proc/ \"/proc\" /sys/ os::linux target_os eventfd epoll pidfd prctl personality \
+        set_parent_process_death_signal set_child_subreaper setpriority abstract_name \
+        socket_peercred SocketFlags NOSIGNAL CMSG_CLOEXEC fallocate OFlags::DIRECT O_DIRECT \
+        setpipe_size tcp_user_timeout Boottime";
+    let mut files = [files(&["crates"], ".rs"), files(&["crates"], ".py")].concat();
+    let exempt = ["crates/concoord-os/", "/tests", "/benches/"];
+    files.retain(|file| !exempt.iter().any(|part| file.contains(part)));
+    assert!(files.len() > 100);
+    for file in files {
+        let text = text(&file);
+        let found: Vec<_> = names.split(' ').filter(|name| text.contains(name)).collect();
+        assert!(found.is_empty(), "{file} uses {found:?}: move that to crates/concoord-os");
+    }
+}
+
+#[test]
 fn rust_files_of_a_crate_have_different_names() {
     let files = files(&["crates"], ".rs");
     let mut seen = BTreeSet::new();

@@ -126,10 +126,7 @@ fn server_at(ip: &resolv_conf::ScopedIp) -> SocketAddr {
     let resolv_conf::ScopedIp::V6(ip, Some(scope)) = ip else {
         return SocketAddr::new(ip.into(), DNS_PORT);
     };
-    let scope = scope.parse().ok().or_else(|| {
-        let number = read_text(&Path::new("/sys/class/net").join(scope).join("ifindex"));
-        number.trim().parse().ok()
-    });
+    let scope = scope.parse().ok().or_else(|| nix::net::if_::if_nametoindex(scope.as_str()).ok());
     SocketAddrV6::new(*ip, DNS_PORT, 0, scope.unwrap_or(0)).into()
 }
 

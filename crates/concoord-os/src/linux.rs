@@ -1,0 +1,262 @@
+//! The functions of this crate on Linux.
+
+use std::collections::HashMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::personality::{self, Persona};
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::io::Errno;
+use rustix::net::sockopt::socket_peercred;
+use rustix::net::{
+    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
+};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, Uid, getpid, pidfd_open, set_child_subreaper,
+    set_parent_process_death_signal, setpriority_process,
+};
+use socket2::SockRef;
+
+use crate::{BACKLOG, ProcessIdentity, add_descendants};
+
+/// Whether this build uses the portable alternatives.
+pub const IS_PORTABLE: bool = false;
+
+/// Listens for processes of this host under a name. The listener does not block.
+///
+/// The name is abstract: it belongs to the network namespace, and disappears with the process. Any
+/// user may take it.
+///
+/// # Errors
+/// If another process uses the name.
+pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
+    let socket = unix_socket()?;
+    bind(&socket, &socket_address(name)?)?;
+    listen(&socket, BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Connects to the listener with that name, without waiting. Returns a socket that does not block,
+/// and the user of the listener.
+///
+/// # Errors
+/// If there is no such listener, or it is busy.
+pub fn connect_locally(name: &str) -> io::Result<(OwnedFd, Uid)> {
+    let socket = unix_socket()?;
+    connect(&socket, &socket_address(name)?)?;
+    let user = socket_peercred(&socket)?.uid;
+    Ok((socket, user))
+}
+
+fn unix_socket() -> io::Result<OwnedFd> {
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    Ok(socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?)
+}
+
+fn socket_address(name: &str) -> io::Result<SocketAddrUnix> {
+    Ok(SocketAddrUnix::new_abstract_name(format!("concoord/{name}").as_bytes())?)
+}
+
+/// Returns the identity of this process, by which others can watch it. Returns `None` if the system
+/// does not provide it.
+#[must_use]
+pub fn own_identity() -> Option<ProcessIdentity> {
+    // In a time namespace with an offset, /proc shows shifted start times, which prove nothing.
+    let offsets = fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
+    if offsets.split_whitespace().any(|word| word.parse::<i64>().is_ok_and(|offset| offset != 0)) {
+        return None;
+    }
+    let pid = std::process::id();
+    Some(ProcessIdentity {
+        boot: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned(),
+        namespace: fs::metadata("/proc/self/ns/pid").ok()?.ino(),
+        pid,
+        started: start_time(pid)?,
+    })
+}
+
+/// Watches a process of this boot and namespace. Returns a file descriptor that becomes readable
+/// when the process has ended, and never before; or `None` if it has ended already.
+///
+/// # Errors
+/// If the process can't be watched. This does not prove that it has ended.
+pub fn watch_exit(pid: u32, started: u64) -> io::Result<Option<OwnedFd>> {
+    let Some(process) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let pidfd = match pidfd_open(process, PidfdFlags::NONBLOCK) {
+        Ok(pidfd) => pidfd,
+        // No process has this pid.
+        Err(Errno::SRCH) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    // Compare the start times after opening the pidfd, so that another process can't take over the
+    // pid in between. If the start time can't be read, the pidfd may belong to a later process with
+    // the same pid. When that one has ended, the watched one has ended, too.
+    Ok(start_time(pid).is_none_or(|found| found == started).then_some(pidfd))
+}
+
+/// Returns when the process with that pid started, in clock ticks after boot.
+fn start_time(pid: u32) -> Option<u64> {
+    /// Field 22 of proc_pid_stat(5), counted from the third one, which follows the command name in
+    /// parentheses.
+    const FIELD: usize = 22 - 3;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let (_, fields) = stat.rsplit_once(')')?;
+    fields.split_whitespace().nth(FIELD)?.parse().ok()
+}
+
+/// Sends a signal to this process when the thread that started it ends. The caller must check
+/// afterwards that the parent has not died already.
+///
+/// # Errors
+/// If the system refuses.
+pub fn signal_on_parent_death(signal: Signal) -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(signal))?)
+}
+
+/// Prepares the start of a command, so that [`descendants`] also finds those of its processes whose
+/// parents have ended. This process becomes their parent.
+///
+/// # Errors
+/// If such processes will not be found.
+pub fn track_descendants(_command: &mut Command) -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// Returns all descendants of this process that have not ended.
+#[must_use]
+pub fn descendants() -> Vec<Pid> {
+    let mut children = HashMap::<i32, Vec<i32>>::new();
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok())
+            && let Ok(stat) = fs::read_to_string(process.path().join("stat"))
+            && let Some(parent) = parent_of_running(&stat)
+        {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let mut found = children.remove(&getpid().as_raw_pid()).unwrap_or_default();
+    add_descendants(&mut found, children);
+    found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+/// Parses proc_pid_stat(5). Returns the parent of the process, or `None` if the process has ended.
+fn parent_of_running(stat: &str) -> Option<i32> {
+    // The command name is in parentheses, and may contain some itself.
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut fields = fields.split_whitespace();
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    (!matches!(state, "Z" | "X")).then_some(parent)
+}
+
+/// Returns whether the terminal has sent a signal to all processes in its foreground.
+/// `is_from_kernel` and `sender` are what the system reports about the signal.
+#[must_use]
+pub const fn is_from_terminal(_signal: Signal, is_from_kernel: bool, _sender: Option<Pid>) -> bool {
+    is_from_kernel
+}
+
+/// Returns the resident memory of this process.
+#[must_use]
+pub fn resident_bytes() -> Option<usize> {
+    // See proc_pid_statm(5).
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: usize = statm.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size())
+}
+
+/// Opens a file for direct I/O: reads and writes bypass the page cache, and a write returns when
+/// the data is persisted.
+///
+/// # Errors
+/// `EINVAL` if the file system does not support this.
+pub fn open_direct(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    options.custom_flags((OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed()).open(path)
+}
+
+/// Returns the address of an abstract Unix socket.
+///
+/// # Errors
+/// If the name is too long.
+pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(name)
+}
+
+/// Allocates the first bytes of a file in one piece, if the file system supports this.
+///
+/// # Errors
+/// If the disk is full or fails.
+pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sets the capacity of a pipe.
+///
+/// # Errors
+/// If that exceeds a limit of the system.
+pub fn set_pipe_size(pipe: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
+    Ok(rustix::pipe::fcntl_setpipe_size(pipe, bytes).map(drop)?)
+}
+
+/// Sets how long sent data may stay unacknowledged before TCP closes the connection.
+///
+/// # Errors
+/// If this is no TCP socket.
+pub fn set_unacknowledged_timeout(socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
+    SockRef::from(&socket).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Sets the nice value of the calling thread alone.
+///
+/// # Errors
+/// If that would raise the priority without the right to do so.
+pub fn set_thread_priority(nice: i32) -> io::Result<()> {
+    Ok(setpriority_process(None, nice)?)
+}
+
+/// Gives the programs that this process executes the same memory addresses in each run.
+///
+/// # Errors
+/// If a sandbox forbids this.
+pub fn disable_address_randomization() -> io::Result<()> {
+    Ok(personality::set(Persona::ADDR_NO_RANDOMIZE).map(drop)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_of_an_ended_process_is_none() {
+        assert_eq!(parent_of_running("7 (a (b) c) S 3 7 7"), Some(3));
+        assert_eq!(parent_of_running("7 (a) Z 3 7 7"), None);
+        assert_eq!(parent_of_running("7 (a)"), None);
+    }
+
+    #[test]
+    fn unused_pid_proves_that_the_process_has_ended() {
+        let mut child = Command::new("true").spawn().unwrap();
+        let started = start_time(child.id()).unwrap();
+        child.wait().unwrap();
+        assert!(watch_exit(child.id(), started).unwrap().is_none());
+    }
+
+    #[test]
+    fn pid_of_a_later_process_proves_that_the_earlier_one_has_ended() {
+        let ProcessIdentity { pid, started, .. } = own_identity().unwrap();
+        assert!(watch_exit(pid, started).unwrap().is_some());
+        assert!(watch_exit(pid, started - 1).unwrap().is_none());
+    }
+}

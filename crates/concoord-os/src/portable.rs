@@ -1,0 +1,97 @@
+//! The functions of this crate on macOS and BSD, and on Linux with the feature `portable`.
+
+mod private_folder;
+mod process_table;
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::unix::net::SocketAddr;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, getpgrp, getpid, getppid, getsid, kill_process};
+use rustix::termios::tcgetpgrp;
+
+pub use self::private_folder::{connect_locally, listen_locally, own_identity, watch_exit};
+pub use self::process_table::{descendants, resident_bytes, track_descendants};
+
+/// Whether this build uses the portable alternatives.
+pub const IS_PORTABLE: bool = true;
+
+/// How often a process checks whether its parent has died.
+const PARENT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Sends a signal to this process when its parent has died. The caller must check afterwards that
+/// the parent has not died already.
+///
+/// # Errors
+/// If no thread can be started.
+pub fn signal_on_parent_death(signal: Signal) -> io::Result<()> {
+    let parent = getppid();
+    // The loop takes no lock, so the process may fork meanwhile.
+    let watch = move || {
+        while getppid() == parent {
+            thread::sleep(PARENT_INTERVAL);
+        }
+        kill_process(getpid(), signal).expect("a process may signal itself");
+    };
+    thread::Builder::new().name("parent".into()).spawn(watch).map(drop)
+}
+
+/// Returns whether the terminal has sent a signal to all processes in its foreground.
+///
+/// macOS does not mark such signals, and may name the terminal emulator as their sender. So this is
+/// true for each signal that a key can cause, if this process is in the foreground and the sender
+/// is outside its session.
+#[must_use]
+pub fn is_from_terminal(signal: Signal, _is_from_kernel: bool, sender: Option<Pid>) -> bool {
+    let foreground = || tcgetpgrp(File::open("/dev/tty").ok()?).ok();
+    [Signal::INT, Signal::QUIT, Signal::TSTP].contains(&signal)
+        && sender.is_none_or(|sender| getsid(Some(sender)) != getsid(None))
+        && foreground() == Some(getpgrp())
+}
+
+/// Fails as a file system without direct I/O does. `O_DSYNC` is no alternative: on macOS it does not
+/// flush the cache of the disk, whereas [`File::sync_data`] does.
+///
+/// # Errors
+/// Always `EINVAL`.
+pub fn open_direct(_options: &mut OpenOptions, _path: &Path) -> io::Result<File> {
+    Err(Errno::INVAL.into())
+}
+
+/// Fails, because only Linux has abstract Unix sockets.
+///
+/// # Errors
+/// Always.
+pub fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Does nothing. Writes allocate the space.
+pub const fn preallocate(_file: &File, _bytes: u64) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing. The system chooses the capacity.
+pub const fn set_pipe_size(_pipe: BorrowedFd<'_>, _bytes: usize) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing. TCP closes the connection after the system's number of retransmissions.
+pub const fn set_unacknowledged_timeout(_socket: BorrowedFd<'_>, _: Duration) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing. `setpriority` would affect all threads of the process.
+pub const fn set_thread_priority(_nice: i32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing. Memory addresses differ between runs.
+pub const fn disable_address_randomization() -> io::Result<()> {
+    Ok(())
+}
