@@ -35,9 +35,13 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
+          fetch-depth: 0
           persist-credentials: false
       - if: github.event_name == 'push'
-        run: scripts/release --notes "$GITHUB_REF_NAME"
+        name: Check that the tag is on the main branch, and names this version
+        run: |
+          git merge-base --is-ancestor HEAD origin/main
+          scripts/release --notes "$GITHUB_REF_NAME"
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -58,6 +62,7 @@ jobs:
     if: github.event_name == 'push'
     needs: [tests, package]
     runs-on: ubuntu-24.04
+    environment: release
     permissions:
       attestations: write # stores the signature
       contents: write # creates the release
@@ -77,7 +82,8 @@ jobs:
       - run: |
           cp "$BUNDLE" dist/provenance.sigstore.json
           scripts/release --notes "$GITHUB_REF_NAME" >notes.md
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*
+          [[ $GITHUB_REF_NAME == *-* ]] && prerelease=true || prerelease=false
+          gh release create "$GITHUB_REF_NAME" --prerelease="$prerelease" --verify-tag --notes-file notes.md dist/*
         env:
           BUNDLE: ${{ steps.attest.outputs.bundle-path }}
           GH_TOKEN: ${{ github.token }}
