@@ -367,7 +367,7 @@ impl KeyFileError {
 enum Problem {
     #[error("there is no such file: name another one, or create it with `concoord key add`")]
     Missing,
-    #[error("the file or its folder is read-only, or belongs to another user")]
+    #[error("the file or its folder belongs to another user, or its mode denies this access")]
     Foreign,
     #[error("other users have access to the file: prevent it with `chmod 600`")]
     Exposed,
