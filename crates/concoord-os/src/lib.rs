@@ -11,6 +11,7 @@
 //! | [`signal_on_parent_death`] | `PR_SET_PDEATHSIG` | a thread polls the id of the parent |
 //! | [`track_descendants`], [`descendants`] | `PR_SET_CHILD_SUBREAPER` and `/proc` | a thread polls the process table; a mark in the environment |
 //! | [`is_from_terminal`] | the kernel is the sender | the process is in the foreground, and the sender outside its session |
+//! | [`Event`] | an eventfd | a pipe |
 //! | [`resident_bytes`] | `/proc` | the process table |
 //! | [`open_direct`] | `O_DIRECT` and `O_DSYNC` | fails, so the caller writes and syncs |
 //! | [`abstract_address`] | an abstract socket address | fails |
@@ -36,10 +37,10 @@ use self::linux as system;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
 pub use self::system::{
-    IS_PORTABLE, abstract_address, connect_locally, descendants, disable_address_randomization,
-    is_from_terminal, listen_locally, open_direct, own_identity, preallocate, resident_bytes,
-    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
-    track_descendants, watch_exit,
+    Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, connect_locally, descendants,
+    disable_address_randomization, is_from_terminal, listen_locally, open_direct, own_identity,
+    preallocate, resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
+    signal_on_parent_death, track_descendants, watch_exit,
 };
 
 /// Maximum connections that a local socket has not accepted yet.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::personality::{self, Persona};
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::io::Errno;
 use rustix::net::sockopt::socket_peercred;
@@ -28,6 +29,40 @@ use crate::{BACKLOG, ProcessIdentity, add_descendants};
 
 /// Whether this build uses the portable alternatives.
 pub const IS_PORTABLE: bool = false;
+
+/// The folder that lists the open files of this process. A chroot may lack `/dev/fd`.
+pub const OPEN_FILES_FOLDER: &str = "/proc/self/fd";
+
+/// A file descriptor that is readable while the event is set.
+#[derive(Debug)]
+pub struct Event(OwnedFd);
+
+impl Event {
+    /// Creates an event that is not set.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
+    }
+
+    /// Makes the descriptor readable.
+    pub fn set(&self) {
+        // The write fails only if the counter is full. The event is then set anyway.
+        rustix::io::write(&self.0, &1_u64.to_ne_bytes()).ok();
+    }
+
+    /// Makes the descriptor unreadable.
+    pub fn reset(&self) {
+        rustix::io::read(&self.0, &mut [0; 8]).ok();
+    }
+}
+
+impl AsRawFd for Event {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
 
 /// Listens for processes of this host under a name. The listener does not block.
 ///

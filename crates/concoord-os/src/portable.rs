@@ -4,14 +4,14 @@ mod private_folder;
 mod process_table;
 
 use std::fs::{File, OpenOptions};
-use std::io;
-use std::os::fd::BorrowedFd;
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use rustix::io::Errno;
+use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, Signal, getpgrp, getpid, getppid, getsid, kill_process};
 use rustix::termios::tcgetpgrp;
 
@@ -21,8 +21,46 @@ pub use self::process_table::{descendants, resident_bytes, track_descendants};
 /// Whether this build uses the portable alternatives.
 pub const IS_PORTABLE: bool = true;
 
+/// The folder that lists the open files of this process.
+pub const OPEN_FILES_FOLDER: &str = "/dev/fd";
+
 /// How often a process checks whether its parent has died.
 const PARENT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A file descriptor that is readable while the event is set.
+#[derive(Debug)]
+pub struct Event(PipeReader, PipeWriter);
+
+impl Event {
+    /// Creates an event that is not set.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn new() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        ioctl_fionbio(&reader, true)?;
+        ioctl_fionbio(&writer, true)?;
+        Ok(Self(reader, writer))
+    }
+
+    /// Makes the descriptor readable.
+    pub fn set(&self) {
+        // The write fails only if the pipe is full. The event is then set anyway.
+        (&self.1).write_all(&[1]).ok();
+    }
+
+    /// Makes the descriptor unreadable.
+    pub fn reset(&self) {
+        let mut bytes = [0; 64];
+        while (&self.0).read(&mut bytes).is_ok_and(|count| count == bytes.len()) {}
+    }
+}
+
+impl AsRawFd for Event {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
 
 /// Sends a signal to this process when its parent has died. The caller must check afterwards that
 /// the parent has not died already.

@@ -1,12 +1,11 @@
 //! The results of calls for which no thread waits in native code.
 
-use std::io::{self, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use concoord::{Completion, CompletionQueue};
+use concoord_os::Event;
 use pyo3::prelude::*;
-use rustix::io::ioctl_fionbio;
 
 use crate::client::to_exception;
 use crate::value::to_python;
@@ -48,34 +47,6 @@ impl Inbox {
         // Reset the event first, so that a reply after `take` sets it again.
         self.event.reset();
         self.gathered.take()
-    }
-}
-
-/// A pipe that is readable while the event is set.
-pub(crate) struct Event(PipeReader, PipeWriter);
-
-impl Event {
-    fn new() -> io::Result<Self> {
-        let (reader, writer) = io::pipe()?;
-        ioctl_fionbio(&reader, true)?;
-        ioctl_fionbio(&writer, true)?;
-        Ok(Self(reader, writer))
-    }
-
-    fn set(&self) {
-        // The write fails only if the pipe is full. The event is then set anyway.
-        (&self.1).write_all(&[1]).ok();
-    }
-
-    fn reset(&self) {
-        let mut bytes = [0; 64];
-        while (&self.0).read(&mut bytes).is_ok_and(|count| count == bytes.len()) {}
-    }
-}
-
-impl AsRawFd for Event {
-    fn as_raw_fd(&self) -> RawFd {
-        self.0.as_raw_fd()
     }
 }
 

@@ -245,7 +245,7 @@ fn add_process(to: &mut Exposition) {
     if let Some(bytes) = concoord_os::resident_bytes() {
         to.gauge("process_resident_memory_bytes", "Resident memory.", bytes);
     }
-    if let Ok(files) = fs::read_dir("/dev/fd") {
+    if let Ok(files) = fs::read_dir(concoord_os::OPEN_FILES_FOLDER) {
         to.gauge("process_open_fds", "Open file descriptors.", files.count());
     }
 }

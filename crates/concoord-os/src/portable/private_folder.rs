@@ -19,6 +19,9 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::{BACKLOG, ProcessIdentity, host_name};
 
+/// The mode bit of a folder in which users can rename only their own files.
+const STICKY: u32 = 0o1000;
+
 /// Pause before waiting for a lock is tried again.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -28,8 +31,8 @@ const RETRY: Duration = Duration::from_millis(100);
 /// If another process uses the name, or the folder is not private.
 pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
     let path = folder()?.join(name);
-    // The socket of an ended process refuses connections. A live one reports the wrong type of the
-    // probe instead, even if it is busy.
+    // Probe with a datagram socket. A stale socket returns `ECONNREFUSED`. A live listener returns
+    // `EPROTOTYPE`, even if it is busy.
     let probe = UnixDatagram::unbound()?.connect(&path);
     if probe.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
         fs::remove_file(&path)?;
@@ -47,7 +50,10 @@ pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
 /// If there is no such listener, it is busy, or the folder is not private.
 pub fn connect_locally(name: &str) -> io::Result<(OwnedFd, Uid)> {
     let socket = unix_socket()?;
-    socket.connect(&SockAddr::unix(folder()?.join(name))?)?;
+    let folder = folder()?;
+    socket.connect(&SockAddr::unix(folder.join(name))?)?;
+    // A cleaner may have deleted the folder since the check, and another user created it again.
+    check_private(&folder)?;
     Ok((socket.into(), geteuid()))
 }
 
@@ -90,7 +96,7 @@ pub fn watch_exit(pid: u32, started: u64) -> io::Result<Option<OwnedFd>> {
     }
     let (reader, writer) = io::pipe()?;
     thread::Builder::new().name("watch".into()).spawn(move || {
-        // The end of the pipe is the proof, so an error must not close it.
+        // Closing the pipe reports that the process has ended, so retry after an error.
         while file.lock_shared().is_err() {
             thread::sleep(RETRY);
         }
@@ -115,9 +121,16 @@ fn create_private(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    // Another user may have created it. After this check, the sticky bit of /tmp protects it.
+    check_private(folder)
+}
+
+/// Checks that no other user has created the folder, can access it, or can replace it.
+fn check_private(folder: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(folder)?;
-    if found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0 {
+    let parent = fs::metadata(folder.parent().unwrap_or(folder))?.mode();
+    let is_replaceable = parent & 0o022 != 0 && parent & STICKY == 0;
+    let is_own = found.is_dir() && found.uid() == geteuid().as_raw();
+    if is_own && found.mode() & 0o077 == 0 && !is_replaceable {
         return Ok(());
     }
     Err(io::Error::other(format!("{} is not a private folder of this user", folder.display())))
@@ -137,6 +150,15 @@ mod tests {
         File::create(&path).unwrap();
         assert!(watch_exit(pid, 1).is_err());
         fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn folder_that_others_can_replace_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        for (mode, is_private) in [(0o1777, true), (0o777, false)] {
+            fs::set_permissions(&parent, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(create_private(&parent.path().join("folder")).is_ok(), is_private);
+        }
     }
 
     #[test]

@@ -35,14 +35,8 @@ static MARK: LazyLock<String> = LazyLock::new(|| {
     format!("CONCOORD_ANCESTOR_{}_{time}", std::process::id())
 });
 
-static TRACKER: LazyLock<Mutex<Tracker>> = LazyLock::new(Mutex::default);
-
-#[derive(Default)]
-struct Tracker {
-    table: System,
-    /// The descendants at the last read, with their start times: an id may be used again.
-    known: HashSet<(sysinfo::Pid, u64)>,
-}
+/// The descendants at the last read, with their start times: an id may be used again.
+static KNOWN: LazyLock<Mutex<HashSet<(sysinfo::Pid, u64)>>> = LazyLock::new(Mutex::default);
 
 /// Prepares the start of a command, so that [`descendants`] also finds those of its processes whose
 /// parents have ended.
@@ -70,8 +64,9 @@ pub fn descendants() -> Vec<Pid> {
 }
 
 fn find(environments: UpdateKind) -> Vec<Pid> {
-    let mut tracker = TRACKER.lock().unwrap_or_else(PoisonError::into_inner);
-    let Tracker { table, known } = &mut *tracker;
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    // An earlier table could keep the parent of a process whose id was used again.
+    let mut table = System::new();
     let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environments);
     table.refresh_processes_specifics(ProcessesToUpdate::All, true, details);
 

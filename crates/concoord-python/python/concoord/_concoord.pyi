@@ -8,6 +8,7 @@ from concoord._worker import Host
 __all__ = [
     "FINGERPRINT_BYTES_MAX",
     "IS_PORTABLE",
+    "OPEN_FILES_FOLDER",
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
     "Client",
@@ -31,6 +32,9 @@ __version__: Final[str]
 
 IS_PORTABLE: Final[bool]
 """Whether this build uses the portable alternatives to the facilities of Linux."""
+
+OPEN_FILES_FOLDER: Final[str]
+"""The folder that lists the open files of this process."""
 
 SPECIAL_METHODS: Final[tuple[str, ...]]
 """The special methods that clients may call if the class defines them."""

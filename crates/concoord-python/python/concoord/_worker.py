@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback, _waits
-from concoord._concoord import Worker
+from concoord._concoord import OPEN_FILES_FOLDER, Worker
 from concoord._fingerprint import fingerprint, imported_since, references
 from concoord._importer import Importer
 from concoord._interface import COMMAND, CREATE, INIT, callables_of, interface_of, wants_command
@@ -397,7 +397,7 @@ def _restart_deterministic() -> None:
 
 def _close_files_on_exec() -> None:
     """Give up the files that the replica has inherited itself. They may contain credentials."""
-    for path in Path("/dev/fd").glob("*"):
+    for path in Path(OPEN_FILES_FOLDER).glob("*"):
         if int(path.name) > sys.stderr.fileno():
             # The descriptor that listed the folder is closed already.
             with contextlib.suppress(OSError):

@@ -175,8 +175,8 @@ class Replica:
 class Cluster:
     """A cluster of replicas, as processes on this host.
 
-    The `with` statement starts the replicas. Each has its own loopback address. The end of the
-    block kills them.
+    The `with` statement starts the replicas. Each has its own loopback address, if the system has
+    several. The end of the block kills them.
     """
 
     def __init__(
