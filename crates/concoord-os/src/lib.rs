@@ -17,7 +17,7 @@
 //! | [`abstract_address`] | an abstract socket address | fails |
 //! | [`preallocate`] | `fallocate` | does nothing |
 //! | [`set_pipe_size`] | `F_SETPIPE_SZ` | does nothing |
-//! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing |
+//! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`set_thread_priority`] | `setpriority` | does nothing |
 //! | [`disable_address_randomization`] | `personality` | does nothing |
 

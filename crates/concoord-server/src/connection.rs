@@ -368,6 +368,11 @@ impl Connection {
         }
     }
 
+    /// Returns the address of the other end. A Unix socket has none.
+    pub(crate) fn peer_address(&self) -> Option<std::net::SocketAddr> {
+        self.socket.peer_addr().ok()
+    }
+
     /// Closes the connection. From now on nothing is sent or delivered.
     pub(crate) fn close(&self) {
         self.closed.set(true);

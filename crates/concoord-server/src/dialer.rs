@@ -13,7 +13,7 @@ use concoord_core::address::Address;
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::access::{Authenticator, ReplicaKeys, Source};
 use crate::connection::{Connection, FrameBudget, ReadError, Reader};
@@ -139,6 +139,22 @@ impl Dialer {
             return Ok((connection, reader, welcome));
         }
         Err(DialError::NoCommonKey)
+    }
+
+    /// Waits until the other end of a connection accepts no new connections.
+    ///
+    /// Outside Linux, TCP retransmits to a lost host for minutes, while the peer may already run at
+    /// another IP address. On Linux this never returns: TCP closes such a connection in time.
+    pub(crate) async fn wait_until_unreachable(&self, connection: &Connection) -> io::Error {
+        let Some(to) = connection.peer_address().filter(|_| concoord_os::IS_PORTABLE) else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(UNACKNOWLEDGED).await;
+            if !matches!(timeout(UNACKNOWLEDGED, self.connect(to)).await, Ok(Ok(_))) {
+                return io::ErrorKind::TimedOut.into();
+            }
+        }
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {

@@ -228,11 +228,13 @@ impl OutgoingPeers {
         connection.raise_unread_limit();
         self.streams.borrow_mut().insert(id, (address, Rc::clone(&connection)));
         self.inbox.post(Event::PeerReached(id));
-        let ended = connection
-            .carry(&mut reader, HELLO_BYTES_MAX, |_| {
-                Err(FrameError::Malformed("a stream carries one direction only".into()))
-            })
-            .await;
+        let carrying = connection.carry(&mut reader, HELLO_BYTES_MAX, |_| {
+            Err(FrameError::Malformed("a stream carries one direction only".into()))
+        });
+        let ended = tokio::select! {
+            ended = carrying => ended,
+            error = self.dialer.wait_until_unreachable(&connection) => Err(error.into()),
+        };
         connection.close();
         if remove(&self.streams, id, |(_, current)| Rc::ptr_eq(current, &connection)) {
             self.inbox.post(Event::PeerLost(id));
