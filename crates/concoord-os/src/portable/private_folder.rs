@@ -44,7 +44,7 @@ pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
 }
 
 /// Connects to the listener with that name, without waiting. Returns a socket that does not block,
-/// and the user of the listener, who is the user of this process.
+/// and the user of the listener. That is always the user of this process.
 ///
 /// # Errors
 /// If there is no such listener, it is busy, or the folder is not private.
