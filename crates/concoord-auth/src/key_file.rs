@@ -371,6 +371,8 @@ enum Problem {
     Foreign,
     #[error("other users have access to the file: prevent it with `chmod 600`")]
     Exposed,
+    #[error("the file system is read-only: if the file is a mounted secret, edit that secret")]
+    ReadOnly,
     #[error("the file contains no key")]
     Empty,
     #[error("the file contains cluster keys, which a token must not replace: name another file")]
@@ -399,6 +401,8 @@ impl From<io::Error> for Problem {
             Self::Missing
         } else if error.kind() == io::ErrorKind::PermissionDenied {
             Self::Foreign
+        } else if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+            Self::ReadOnly
         } else {
             Self::Io(error)
         }
