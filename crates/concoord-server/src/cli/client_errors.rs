@@ -4,6 +4,7 @@ use concoord::Error;
 use concoord_core::value::{Exception, Value};
 use concoord_gateway::json::to_json;
 
+use super::cluster_options::UNREACHABLE_ADVICE;
 use super::exit::{Exit, Failure};
 
 impl From<Error> for Failure {
@@ -18,7 +19,7 @@ impl From<Error> for Failure {
             Error::Decode(_) | Error::Closed => Exit::Failed,
         };
         if exit == Exit::Unreachable {
-            return Self::new(exit, format!("{error}; name other replicas with -b HOST:PORT"));
+            return Self::new(exit, format!("{error}; {UNREACHABLE_ADVICE}"));
         }
         Self::new(exit, error)
     }

@@ -9,6 +9,10 @@ use concoord_auth::Credentials;
 /// The default of `--boot`: the address of the first replica on this host.
 pub(super) const BOOTSTRAP: &str = "127.0.0.1:14000";
 
+/// What the user can do if no replica answers.
+pub(super) const UNREACHABLE_ADVICE: &str =
+    "name other replicas with -b HOST:PORT, or start a local cluster with `concoord dev`";
+
 #[derive(Debug, clap::Args)]
 pub(super) struct ClusterOptions {
     /// address:port of a replica, or several separated by commas, or their domain name

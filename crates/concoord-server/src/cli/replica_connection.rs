@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::LocalRuntime;
 use tokio::time::timeout;
 
+use super::cluster_options::UNREACHABLE_ADVICE;
 use super::exit::{Exit, Failure};
 use super::runtime;
 use crate::connection::{Connection, ReadError, Reader};
@@ -77,7 +78,9 @@ impl ReplicaConnection {
             return Err(Failure::new(Exit::Refused, text));
         }
         let reasons = reasons.join("; ");
-        Err(Failure::new(exit, format!("no replica answers ({reasons}); name others with -b")))
+        let advice =
+            if exit == Exit::NotReady { "name others with -b" } else { UNREACHABLE_ADVICE };
+        Err(Failure::new(exit, format!("no replica answers ({reasons}); {advice}")))
     }
 
     pub(super) fn send<M: Serialize>(&self, message: &M) -> io::Result<()> {

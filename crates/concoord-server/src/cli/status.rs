@@ -8,7 +8,7 @@ use concoord_core::address::Address;
 use concoord_core::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use serde_json::{Value as Json, json};
 
-use super::cluster_options::{ClusterOptions, with_address};
+use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
 use super::exit::{Exit, Failure};
 use super::output::{grouped, harmless, say_result, table};
 use super::{addresses, seconds};
@@ -150,7 +150,7 @@ pub(super) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
     if let Some(denial) = denial {
         return Err(denial.into());
     }
-    let message = format!("no replica answers ({}); name others with -b", failures.join("; "));
+    let message = format!("no replica answers ({}); {UNREACHABLE_ADVICE}", failures.join("; "));
     Err(Failure::new(Exit::Unreachable, message))
 }
 
@@ -499,6 +499,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let failure = first(&place, Duration::from_millis(100)).unwrap_err();
         assert_eq!(failure.exit, Exit::Unreachable);
         assert!(failure.message.contains(&place), "{}", failure.message);
+        assert!(failure.message.contains("`concoord dev`"), "{}", failure.message);
     }
 
     #[test]
