@@ -10,7 +10,7 @@ import textwrap
 from typing import TYPE_CHECKING
 
 import pytest
-from dev import ROOT, blocks
+from dev import CONCOORD, ROOT, blocks
 
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = pytest.mark.pages
+
+# The replicas in an example, without the options that follow them.
+ADDRESSES = re.compile(r'(127\.0\.0\.1|10\.0\.0\.1|concoord):140[^"?]*')
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +40,7 @@ def run(examples: list[str], hosted: str | list[type], file: Path, *options: str
     """Run examples as one program, with the address of a new replica. Return its output."""
     assert examples
     with Cluster(1, hosted) as cluster:
-        file.write_text(re.sub(r'127\.0\.0\.1:140[^"]*', cluster.address, "\n".join(examples)))
+        file.write_text(ADDRESSES.sub(cluster.address, "\n".join(examples)))
         return subprocess.check_output([sys.executable, *options, file], text=True)
 
 
@@ -70,13 +73,46 @@ def test_examples_print_what_their_comments_show(
         assert any(f"{comment},".startswith(f"{line},") for line in lines), (comment, lines)
 
 
+@pytest.mark.parametrize(
+    ("page", "hosted", "output"),
+    [
+        ("docs/guide/compose.md", COUNTER, "1\n"),
+        ("docs/guide/hosts.md", "booking.Booking", ""),
+        ("docs/guide/kubernetes.md", COUNTER, "1\n"),
+        ("docs/reference/tooz.md", COUNTER, "one at a time\n"),
+        ("docs/security.md", COUNTER, ""),
+    ],
+)
+def test_clients_of_other_hosts_work(folder: Path, page: str, hosted: str, output: str) -> None:
+    if "tooz" in page:
+        pytest.importorskip("tooz")
+    for words in ["show"], ["client", "web", "--call", "*", "-o", "web.token"]:
+        subprocess.run([*CONCOORD, "key", *words], check=True, stdout=subprocess.DEVNULL)
+    assert run(blocks(page, "python"), hosted, folder / "example.py") == output
+
+
+def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
+    first, migrating = blocks("docs/guide/upgrade.md", "python")
+    (folder / "hits.py").write_text(first)
+    with Cluster(1, "hits.Hits") as cluster:
+
+        def concoord(*words: str) -> str:
+            return subprocess.check_output([*CONCOORD, *words, "-b", cluster.address], text=True)
+
+        assert concoord("call", "add", '["home"]') == "2\n"
+        for source, total in (first.replace("+= 2", "+= 1"), 3), (migrating, 4):
+            (folder / "hits.py").write_text(source)
+            concoord("upgrade", "hits.Hits")
+            assert concoord("call", "add", '["home"]') == f"{total}\n"
+
+
 def test_tests_of_the_guide_pass(folder: Path) -> None:
     (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
 
 
 def test_all_examples_compile_and_their_imports_exist() -> None:
-    """Check also the examples that no test runs, because they need several hosts."""
+    """Check also the fragments that are no complete programs."""
     for page in (ROOT / "docs").rglob("*.md"):
         for example in blocks(page, "python"):
             for node in ast.walk(ast.parse(textwrap.dedent(example), page)):
