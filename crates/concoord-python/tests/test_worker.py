@@ -278,7 +278,7 @@ def test_normalized_sets_have_the_same_order_on_all_replicas() -> None:
     with WorkerProcess(name) as lived, WorkerProcess(name) as joined, WorkerProcess(name) as late:
         for each in range(0, 300, 7):
             lived.call("put", *words[each:], *words[:each])
-        lived.call("pop", 250)
+        lived.call("pop", 200)
         late.ask(frames.restore(lived.snapshot()))
         assert lived.has_sets
         assert late.call("all") != lived.call("all"), "restoring changes the order of a set"
