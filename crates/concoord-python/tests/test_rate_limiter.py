@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 from dev import until
+from frames import WorkerProcess
 
 from concoord.aio import ratelimiter as aio
 from concoord.exception import ConcoordError, RateLimitedError
+from concoord.object.ratelimiter import SWEEP_SECONDS
 from concoord.proxy.ratelimiter import FRESH_SECONDS, RateLimiter
 from concoord.testing import Cluster
 
@@ -123,6 +125,36 @@ def test_timeout_ends_a_wait_that_has_become_longer(cluster, connect):
         cluster.advance(hours=3)
         first.result(20)
         assert round(second.exception(20).retry_after / HOUR) == 1
+
+
+def test_waiter_is_granted_if_its_timeout_and_its_turn_come_together(cluster, connect):
+    limiter = connect()
+    limiter.acquire()
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(limiter.acquire)
+        until(lambda: limiter.text().endswith("1 waiting"))
+        second = threads.submit(limiter.acquire, timeout=2.5 * HOUR)
+        until(lambda: limiter.text().endswith("2 waiting"))
+        # The turn of the second one moves to 2.75 hours. Both of its timers are due after 3 hours.
+        cluster.advance(hours=1.75)
+        first.result(20)
+        cluster.advance(hours=1.25)
+        second.result(20)
+
+
+def test_next_request_restores_a_dropped_timer(tmp_path):
+    (tmp_path / "limits.py").write_text(
+        "import concoord\n"
+        "from concoord.object.ratelimiter import RateLimiter\n"
+        "class Limiter(RateLimiter):\n"
+        "    def drop(self, key): concoord.cancel_later(self.queues[key].timer)\n"
+    )
+    acquire = "acquire", ("key", 1)
+    with WorkerProcess("limits.Limiter", folder=tmp_path) as worker:
+        worker.apply(acquire, acquire, ("drop", ("key",)))
+        assert worker.wake_at == SWEEP_SECONDS * 1000
+        worker.apply(acquire)
+        assert worker.wake_at == 1000
 
 
 def test_tasks_share_the_limit_and_a_cancelled_one_leaves_the_queue(cluster):

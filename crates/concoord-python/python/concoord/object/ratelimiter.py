@@ -86,6 +86,10 @@ class RateLimiter:
         interval_ns = math.ceil(per * NS_PER_SECOND / rate)
         request = Request(cost * interval_ns, burst * interval_ns)
 
+        # Restore the timer of the queue: workers drop timers that are due while they crash.
+        if key in self.queues:
+            self._dispatch(key)
+
         # A request never overtakes a waiting one.
         queue = self.queues.get(key)
         wait_ns = self._wait_ns(key, request, queue.cost_ns if queue else 0)
@@ -150,6 +154,10 @@ class RateLimiter:
 
     def _expire(self, command: Command) -> None:
         key = self.keys_of_waiters[command]
+        # The timer of the queue may be due in the same log entry, but after this one.
+        self._dispatch(key)
+        if command not in self.keys_of_waiters:
+            return
         queue = self.queues[key]
         request = queue.requests[command]
         self._remove(command)
