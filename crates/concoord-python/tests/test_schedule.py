@@ -288,9 +288,12 @@ def test_hourly_job_runs_in_both_repeated_hours():
     assert rule.after(first_ms) == first_ms + 3_600_000
 
 
-def test_replicas_need_no_time_zone_data_and_keep_the_schedule_on_disk(monkeypatch):
+def test_replicas_need_no_time_zone_data_and_keep_the_schedule_on_disk(monkeypatch, tmp_path):
     zone = ZoneInfo("America/New_York")
+    # Hide both sources of the data from the replicas: the system's files and the package.
     monkeypatch.setenv("PYTHONTZPATH", "")
+    (tmp_path / "tzdata.py").write_text("raise ImportError")
+    monkeypatch.syspath_prepend(tmp_path)
     with (
         Cluster(3, Schedule, durable=True) as cluster,
         Schedule(cluster.address, cron="0 3 * * *", timezone=zone.key) as schedule,
