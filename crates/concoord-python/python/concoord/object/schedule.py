@@ -194,7 +194,7 @@ class Schedule:
             concoord.wake(first, self._assign(self._remove(first)))
         else:
             # All schedules check at the same times, so that one log entry serves them all.
-            check_ms = CHECK_INTERVAL_MS - _now_ms() % CHECK_INTERVAL_MS
+            check_ms = CHECK_INTERVAL_MS - round(concoord.log_time() * 1000) % CHECK_INTERVAL_MS
             self.timer = concoord.call_later(min(remaining_ms, check_ms) / 1000, "_dispatch")
 
     def _remaining_ms(self) -> int | None:
