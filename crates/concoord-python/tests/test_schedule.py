@@ -132,6 +132,14 @@ def test_run_is_released_if_take_is_interrupted_after_the_reply(cluster, connect
     assert second.take(timeout=20).attempt == 2
 
 
+def test_take_that_arrives_after_its_cancellation_gets_no_run(cluster, connect):
+    schedule = connect(every=DAY)
+    cluster.advance(days=1)
+    schedule._call("cancel", 7)
+    assert schedule._call("take", 7, None) is None
+    assert schedule.take(timeout=0).attempt == 1
+
+
 def test_forked_child_does_not_end_the_run_of_its_parent(cluster, connect):
     schedule = connect(every=DAY)
     cluster.advance(days=1)

@@ -73,6 +73,8 @@ class Schedule:
         self.token = 0
         self.waiters: dict[Command, Request] = {}
         """The parked calls of `take`, in order."""
+        self.cancelled: dict[int, int] = {}
+        """The ids of requests that were cancelled before they arrived, each with its session."""
         self.timer: int | None = None
 
     def now(self) -> int:
@@ -109,6 +111,8 @@ class Schedule:
         """Wait for the due time, and return the run. Return None after `timeout` seconds."""
         if timeout is not None:
             check_seconds("timeout", timeout)
+        if self.cancelled.pop(request_id, None) is not None:
+            return None
         request = Request(_concoord_command.client.session, request_id)
         if not self.waiters and self._remaining_ms() == 0:
             return self._assign(request)
@@ -141,13 +145,17 @@ class Schedule:
         self._dispatch()
         return True
 
-    def cancel(self, request_id: int) -> None:
+    def cancel(self, request_id: int, _concoord_command: Command) -> None:
         """Undo a call of `take` whose caller may have missed the reply."""
-        for command in [each for each, it in self.waiters.items() if it.id == request_id]:
-            self._expire(command)
-        if self.holder and self.holder.id == request_id:
+        waiter = next((each for each, it in self.waiters.items() if it.id == request_id), None)
+        if waiter is not None:
+            self._expire(waiter)
+        elif self.holder and self.holder.id == request_id:
             self.holder = None
             self._dispatch()
+        else:
+            # A replica may still forward the call of `take`.
+            self.cancelled[request_id] = _concoord_command.client.session
 
     @concoord.readonly
     def status(self) -> dict[str, Any]:
@@ -177,6 +185,7 @@ class Schedule:
         """Forget the waiters of a session, and repeat its due time. This is no failure."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove(command)
+        self.cancelled = {id_: owner for id_, owner in self.cancelled.items() if owner != session}
         if self.holder and self.holder.session == session:
             self.holder = None
         self._dispatch()
