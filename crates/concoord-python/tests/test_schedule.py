@@ -21,6 +21,7 @@ import concoord
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
 from concoord.object import schedule as hosted
 from concoord.proxy.counter import Counter
+from concoord.proxy.lock import Lock
 from concoord.proxy.map import Map
 from concoord.proxy.schedule import Schedule, _Rule
 from concoord.testing import Cluster
@@ -138,6 +139,12 @@ def test_take_that_arrives_after_its_cancellation_gets_no_run(cluster, connect):
     schedule._call("cancel", 7)
     assert schedule._call("take", 7, None) is None
     assert schedule.take(timeout=0).attempt == 1
+
+
+def test_guard_is_refused_because_it_would_fence_the_completion(cluster, connect):
+    lock = Lock(session=connect().session)
+    with lock, pytest.raises(TypeError, match="can't be guarded"):
+        connect().guarded_by(lock)
 
 
 def test_forked_child_does_not_end_the_run_of_its_parent(cluster, connect):

@@ -11,7 +11,7 @@ import os
 import secrets
 import time
 import zoneinfo
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from concoord._later import Call, hub
 from concoord._proxy import Proxy
@@ -140,6 +140,11 @@ class Schedule(Proxy):
         """Return the earliest due time that is not completed. Return None if there is no rule."""
         status = self._call("status")
         return _Rule(**status["rule"]).to_datetime(status["due_ms"]) if status["rule"] else None
+
+    def guarded_by(self, holder: Proxy) -> NoReturn:
+        """Raise `TypeError`. Once the lock was lost, the client could no longer end its run."""
+        message = "a Schedule can't be guarded: fence the writes of the job with run.token"
+        raise TypeError(message)
 
 
 class Run:
