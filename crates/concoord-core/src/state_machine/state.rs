@@ -111,9 +111,12 @@ impl State {
         }
     }
 
-    /// Decodes the state and the built-in objects.
-    pub(crate) fn decode(state: &[u8]) -> Result<(Self, Vec<(ObjectId, Bytes)>), RestoreError> {
-        postcard::from_bytes(state).map_err(RestoreError::InvalidState)
+    /// Decodes the state and the built-in objects. The objects share the memory of `encoded`.
+    pub(crate) fn decode(encoded: &Bytes) -> Result<(Self, Vec<(ObjectId, Bytes)>), RestoreError> {
+        let (state, objects): (Self, Vec<(ObjectId, &[u8])>) =
+            postcard::from_bytes(encoded).map_err(RestoreError::InvalidState)?;
+        let objects = objects.into_iter().map(|(id, object)| (id, encoded.slice_ref(object)));
+        Ok((state, objects.collect()))
     }
 
     pub(crate) fn summary(self) -> SnapshotSummary {
