@@ -83,7 +83,7 @@ def test_examples_print_what_their_comments_show(
         ("docs/security.md", COUNTER, ""),
     ],
 )
-def test_clients_of_other_hosts_work(folder: Path, page: str, hosted: str, output: str) -> None:
+def test_deployment_examples_run(folder: Path, page: str, hosted: str, output: str) -> None:
     if "tooz" in page:
         pytest.importorskip("tooz")
     for words in ["show"], ["client", "web", "--call", "*", "-o", "web.token"]:

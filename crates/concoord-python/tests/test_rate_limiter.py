@@ -135,7 +135,7 @@ def test_waiter_is_granted_if_its_timeout_and_its_turn_come_together(cluster, co
         until(lambda: limiter.text().endswith("1 waiting"))
         second = threads.submit(limiter.acquire, timeout=2.5 * HOUR)
         until(lambda: limiter.text().endswith("2 waiting"))
-        # The turn of the second one moves to 2.75 hours. Both of its timers are due after 3 hours.
+        # The turn of the second one moves to 2.75 hours. After 3, its timeout has passed as well.
         cluster.advance(hours=1.75)
         first.result(20)
         cluster.advance(hours=1.25)

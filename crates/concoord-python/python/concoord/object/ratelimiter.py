@@ -86,7 +86,7 @@ class RateLimiter:
         interval_ns = math.ceil(per * NS_PER_SECOND / rate)
         request = Request(cost * interval_ns, burst * interval_ns)
 
-        # Restore the timer of the queue: workers drop timers that are due while they crash.
+        # Set the timer of the queue again: repeated worker crashes may have dropped it.
         if key in self.queues:
             self._dispatch(key)
 
@@ -154,7 +154,7 @@ class RateLimiter:
 
     def _expire(self, command: Command) -> None:
         key = self.keys_of_waiters[command]
-        # The timer of the queue may be due in the same log entry, but after this one.
+        # Grant first: the request's turn may come in this log entry.
         self._dispatch(key)
         if command not in self.keys_of_waiters:
             return

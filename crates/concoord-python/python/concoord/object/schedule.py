@@ -73,8 +73,8 @@ class Schedule:
         self.token = 0
         self.waiters: dict[Command, Request] = {}
         """The parked calls of `take`, in order."""
-        self.cancelled: dict[int, int] = {}
-        """The ids of requests that were cancelled before they arrived, each with its session."""
+        self.early_cancellations: dict[int, int] = {}
+        """The session of each unknown request id that was cancelled, until that session ends."""
         self.timer: int | None = None
 
     def now(self) -> int:
@@ -111,7 +111,7 @@ class Schedule:
         """Wait for the due time, and return the run. Return None after `timeout` seconds."""
         if timeout is not None:
             check_seconds("timeout", timeout)
-        if self.cancelled.pop(request_id, None) is not None:
+        if self.early_cancellations.pop(request_id, None) is not None:
             return None
         request = Request(_concoord_command.client.session, request_id)
         if not self.waiters and self._remaining_ms() == 0:
@@ -154,8 +154,8 @@ class Schedule:
             self.holder = None
             self._dispatch()
         else:
-            # A replica may still forward the call of `take`.
-            self.cancelled[request_id] = _concoord_command.client.session
+            # The call of `take` may arrive after this cancellation.
+            self.early_cancellations[request_id] = _concoord_command.client.session
 
     @concoord.readonly
     def status(self) -> dict[str, Any]:
@@ -185,7 +185,9 @@ class Schedule:
         """Forget the waiters of a session, and repeat its due time. This is no failure."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove(command)
-        self.cancelled = {id_: owner for id_, owner in self.cancelled.items() if owner != session}
+        self.early_cancellations = {
+            id_: owner for id_, owner in self.early_cancellations.items() if owner != session
+        }
         if self.holder and self.holder.session == session:
             self.holder = None
         self._dispatch()

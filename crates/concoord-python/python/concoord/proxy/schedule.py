@@ -142,7 +142,7 @@ class Schedule(Proxy):
         return _Rule(**status["rule"]).to_datetime(status["due_ms"]) if status["rule"] else None
 
     def guarded_by(self, holder: Proxy) -> NoReturn:
-        """Raise `TypeError`. Once the lock was lost, the client could no longer end its run."""
+        """Raise `TypeError`. After a lost lock, the guard would refuse `complete` and `release`."""
         message = "a Schedule can't be guarded: fence the writes of the job with run.token"
         raise TypeError(message)
 
