@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from dev import CONCOORD, until
+from frames import WorkerProcess
 
 import concoord
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
@@ -250,6 +251,14 @@ def test_tokens_grow_after_the_schedule_was_removed(cluster, connect):
         tokens.append(schedule.take().token)
         schedule._call("__concoordremove__")
     assert tokens[0] < tokens[1]
+
+
+def test_checks_are_limited_while_the_wall_clock_time_stands_still():
+    with WorkerProcess(Schedule._class) as worker:
+        worker.apply(("define", ({}, 10_000)), ("take", (1, None)), time_ms=9_999)
+        for _ in range(10):
+            worker.apply(("now", ()), time_ms=9_999, clock_ms=worker.wake_at)
+        assert worker.wake_at > 10 * hosted.DELAY_MIN_MS
 
 
 def test_invalid_calls_change_nothing(cluster, connect):

@@ -37,6 +37,9 @@ CHECK_INTERVAL_MS = 10_000
 Timers use log time, which stands still without a leader. One long timer would fire late.
 """
 
+DELAY_MIN_MS = 10
+"""The shortest timer. It limits the checks while the wall clock time stands still."""
+
 TIME_MAX_MS = 250_000_000_000_000
 """The latest due time, in the year 9892. Python can't represent dates after the year 9999."""
 
@@ -206,7 +209,8 @@ class Schedule:
         else:
             # All schedules check at the same times, so that one log entry serves them all.
             check_ms = CHECK_INTERVAL_MS - round(concoord.log_time() * 1000) % CHECK_INTERVAL_MS
-            self.timer = concoord.call_later(min(remaining_ms, check_ms) / 1000, "_dispatch")
+            delay_ms = max(DELAY_MIN_MS, min(remaining_ms, check_ms))
+            self.timer = concoord.call_later(delay_ms / 1000, "_dispatch")
 
     def _remaining_ms(self) -> int | None:
         """Return the time until the run is due; None without a rule, or while it is held."""
