@@ -142,19 +142,24 @@ def test_waiter_is_granted_if_its_timeout_and_its_turn_come_together(cluster, co
         second.result(20)
 
 
-def test_next_request_restores_a_dropped_timer(tmp_path):
+def test_next_request_restores_dropped_timers(tmp_path):
     (tmp_path / "limits.py").write_text(
         "import concoord\n"
         "from concoord.object.ratelimiter import RateLimiter\n"
         "class Limiter(RateLimiter):\n"
-        "    def drop(self, key): concoord.cancel_later(self.queues[key].timer)\n"
+        "    def drop_timers(self):\n"
+        "        for number in range(10): concoord.cancel_later(number)\n"
     )
     acquire = "acquire", ("key", 1)
     with WorkerProcess("limits.Limiter", folder=tmp_path) as worker:
-        worker.apply(acquire, acquire, ("drop", ("key",)))
-        assert worker.wake_at == SWEEP_SECONDS * 1000
+        worker.apply(acquire, acquire, ("drop_timers", ()))
+        assert worker.wake_at is None
         worker.apply(acquire)
         assert worker.wake_at == 1000
+        # Both waiters are granted. Then only the timer of the sweep is left.
+        for clock_ms in 100_000, 101_000:
+            worker.apply(("now", ()), clock_ms=clock_ms)
+        assert worker.wake_at == 100_000 + SWEEP_SECONDS * 1000
 
 
 def test_tasks_share_the_limit_and_a_cancelled_one_leaves_the_queue(cluster):

@@ -65,6 +65,7 @@ class RateLimiter:
         self.tats: dict[str | int, int] = {}
         self.queues: dict[str | int, WaitQueue] = {}
         self.keys_of_waiters: dict[Command, str | int] = {}
+        self.next_sweep_ns = 0
 
     def acquire(
         self,
@@ -133,8 +134,7 @@ class RateLimiter:
         return max(0, ahead_ns + queued_ns + request.cost_ns - request.burst_ns)
 
     def _grant(self, key: str | int, request: Request) -> float:
-        if not self.tats:
-            concoord.call_later(SWEEP_SECONDS, "_sweep")
+        self._schedule_sweep()
         self.tats[key] = max(self.tats.get(key, 0), _now_ns()) + request.cost_ns
         return time.time()
 
@@ -178,6 +178,12 @@ class RateLimiter:
         now_ns = _now_ns()
         self.tats = {key: tat for key, tat in self.tats.items() if tat > now_ns}
         if self.tats:
+            self._schedule_sweep()
+
+    def _schedule_sweep(self) -> None:
+        """Set the timer of the next sweep, unless one is set for a later time."""
+        if self.next_sweep_ns <= _now_ns():
+            self.next_sweep_ns = _now_ns() + SWEEP_SECONDS * NS_PER_SECOND
             concoord.call_later(SWEEP_SECONDS, "_sweep")
 
 
