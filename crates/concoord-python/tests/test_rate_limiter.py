@@ -113,7 +113,8 @@ def test_timeout_refuses_at_once_if_the_wait_is_longer(connect):
     assert hours_to_wait(limiter, timeout=HOUR / 2) == 1
 
 
-def test_timeout_ends_a_wait_that_has_become_longer(cluster, connect):
+@pytest.mark.parametrize("is_turn_due", [False, True])
+def test_timeout_ends_a_longer_wait_unless_its_turn_is_due_too(cluster, connect, is_turn_due):
     limiter = connect()
     limiter.acquire()
     with ThreadPoolExecutor() as threads:
@@ -121,25 +122,15 @@ def test_timeout_ends_a_wait_that_has_become_longer(cluster, connect):
         until(lambda: limiter.text().endswith("1 waiting"))
         second = threads.submit(limiter.acquire, timeout=2.5 * HOUR)
         until(lambda: limiter.text().endswith("2 waiting"))
-        # The first one is served late, so the second one would be later still.
-        cluster.advance(hours=3)
+        # The first one is served late, so the turn of the second one moves to 2.9 hours.
+        cluster.advance(hours=1.9)
         first.result(20)
-        assert round(second.exception(20).retry_after / HOUR) == 1
-
-
-def test_waiter_is_granted_if_its_timeout_and_its_turn_come_together(cluster, connect):
-    limiter = connect()
-    limiter.acquire()
-    with ThreadPoolExecutor() as threads:
-        first = threads.submit(limiter.acquire)
-        until(lambda: limiter.text().endswith("1 waiting"))
-        second = threads.submit(limiter.acquire, timeout=2.5 * HOUR)
-        until(lambda: limiter.text().endswith("2 waiting"))
-        # The turn of the second one moves to 2.75 hours. After 3, its timeout has passed as well.
-        cluster.advance(hours=1.75)
-        first.result(20)
-        cluster.advance(hours=1.25)
-        second.result(20)
+        if is_turn_due:
+            cluster.advance(hours=1.1)
+            second.result(20)
+        else:
+            cluster.advance(hours=0.7)
+            assert round(second.exception(20).retry_after / HOUR, 1) == 0.3
 
 
 def test_next_request_restores_dropped_timers(tmp_path):

@@ -258,7 +258,7 @@ def test_checks_are_limited_while_the_wall_clock_time_stands_still():
         worker.apply(("define", ({}, 10_000)), ("take", (1, None)), time_ms=9_999)
         for _ in range(10):
             worker.apply(("now", ()), time_ms=9_999, clock_ms=worker.wake_at)
-        assert worker.wake_at > 10 * hosted.DELAY_MIN_MS
+        assert worker.wake_at >= 100, "ten checks take at least 100 ms of log time"
 
 
 def test_invalid_calls_change_nothing(cluster, connect):
