@@ -39,6 +39,8 @@ class Reader:
         self.replacements = {ADDRESS: cluster.address}
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self.environment = {**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1"}
+        # `make site` selects tests with this variable. It must not deselect those of a page.
+        self.environment.pop("PYTEST_ADDOPTS", None)
 
     def adapt(self, text: str) -> str:
         for old, new in self.replacements.items():
