@@ -235,6 +235,8 @@ impl fmt::Display for DnsSockets {
 
 #[cfg(test)]
 mod tests {
+    use concoord_test::ReservedPort;
+
     use super::*;
 
     #[test]
@@ -257,9 +259,9 @@ mod tests {
     /// An IPv6 socket that also took IPv4 would collide with the other one.
     #[test]
     fn both_wildcards_share_a_port() {
-        let port = UdpSocket::bind(("0.0.0.0", 0)).unwrap().local_addr().unwrap().port();
+        let port = ReservedPort::any();
         let ips = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        let sockets = DnsSockets::open(&ips, port, "example.com").unwrap();
+        let sockets = DnsSockets::open(&ips, port.number, "example.com").unwrap();
         assert_eq!((sockets.udp.len(), sockets.tcp.len()), (2, 2));
     }
 

@@ -20,9 +20,13 @@ if TYPE_CHECKING:
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+@contextlib.contextmanager
+def reserved_port() -> Iterator[int]:
+    """Yield a port that the kernel assigns to no other socket, but that a server can bind."""
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        yield reservation.getsockname()[1]
 
 
 def accepts(port: int) -> bool:
@@ -44,8 +48,10 @@ def redis() -> Iterator[int]:
     """Run Redis, and yield its port."""
     if not shutil.which("redis-server"):
         pytest.skip("needs Debian's redis-server")
-    port = free_port()
-    with running(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]):
+    with (
+        reserved_port() as port,
+        running(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]),
+    ):
         until(lambda: accepts(port))
         yield port
 
@@ -55,8 +61,7 @@ def zookeeper() -> Iterator[int]:
     """Run ZooKeeper, and yield its port."""
     if not (ZOOKEEPER.exists() and shutil.which("java")):
         pytest.skip("needs Debian's libzookeeper-java and default-jre-headless")
-    port = free_port()
-    with tempfile.TemporaryDirectory() as folder:
+    with reserved_port() as port, tempfile.TemporaryDirectory() as folder:
         config = Path(folder, "zoo.cfg")
         config.write_text(
             f"dataDir={folder}\nclientPortAddress=127.0.0.1\nclientPort={port}\n"

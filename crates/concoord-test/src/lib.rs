@@ -14,8 +14,10 @@ pub mod fuzz;
 pub mod history;
 pub mod lock_checker;
 mod random;
+mod reserved_port;
 pub mod responder;
 mod wait;
 
 pub use random::Random;
+pub use reserved_port::ReservedPort;
 pub use wait::{SOON, holds_soon, until};

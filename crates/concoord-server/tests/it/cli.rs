@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
 
-use concoord_test::until;
+use concoord_test::{ReservedPort, until};
 
 use crate::processes::{Host, bootstrap, concoord};
 
@@ -24,13 +24,6 @@ fn ended(arguments: &[&str]) -> (i32, String) {
 
 fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("the output is UTF-8")
-}
-
-/// A port on which nobody answers. The listener keeps it from being used by others.
-fn silent_port() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port().to_string();
-    (listener, port)
 }
 
 #[test]
@@ -97,16 +90,15 @@ fn invalid_durations_are_reported_with_the_valid_range() {
 #[test]
 fn replica_on_all_addresses_advertises_an_address_of_the_host() {
     let host = Host::new();
-    let (listener, port) = silent_port();
-    drop(listener);
-    let any = Host::at(SocketAddr::from(([0, 0, 0, 0], port.parse().unwrap())), &[]);
+    let port = ReservedPort::any();
+    let any = Host::at(SocketAddr::from(([0, 0, 0, 0], port.number)), &[]);
     until("it serves", || any.status().is_ok_and(|status| status.ready));
     let known = any.status().unwrap().replica.address.as_ip().unwrap();
     assert!(!known.ip().is_unspecified() && known.port() == any.address.port(), "{known}");
     let log = any.log();
     assert_eq!(log.contains("other hosts reach"), known.ip().is_loopback(), "{log}");
     // Any address of the host reaches the replica, also for joining.
-    let boot = format!("{}:{port}", host.ip);
+    let boot = format!("{}:{}", host.ip, port.number);
     assert!(run(&["call", "increment", "-b", &boot]).status.success());
     let joined = host.start(&["-b", &boot]);
     let view = joined.status().unwrap().view.unwrap();
@@ -115,7 +107,8 @@ fn replica_on_all_addresses_advertises_an_address_of_the_host() {
 
 #[test]
 fn port_in_use_exits_with_3() {
-    let (_taken, port) = silent_port();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
     let (code, errors) = ended(&["replica", "-o", COUNTER, "-a", "127.0.0.1", "-p", &port]);
     assert_eq!(code, 3, "{errors}");
     assert!(errors.contains(&format!("Cannot bind to port {port}")), "{errors}");
@@ -125,9 +118,8 @@ fn port_in_use_exits_with_3() {
 
 #[test]
 fn unreachable_cluster_exits_with_5() {
-    let (listener, port) = silent_port();
-    drop(listener);
-    let boot = format!("127.0.0.1:{port}");
+    let port = ReservedPort::any();
+    let boot = port.on_localhost().to_string();
     for arguments in [
         &["status", "-b", &boot, "--timeout", "0.3"][..],
         &["call", "getvalue", "-b", &boot, "--timeout", "0.3"],
@@ -170,9 +162,8 @@ fn closed_output_is_no_error() {
 
 #[test]
 fn logger_prints_received_records() {
-    // The port is free after the listener is dropped.
-    let (listener, port) = silent_port();
-    drop(listener);
+    let reserved = ReservedPort::any();
+    let port = reserved.number.to_string();
     let mut logger = concoord(&["logger", "-a", "127.0.0.1", "-p", &port])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -181,7 +172,7 @@ fn logger_prints_received_records() {
     let mut errors = String::new();
     BufReader::new(logger.stderr.take().unwrap()).read_line(&mut errors).unwrap();
     assert!(errors.contains(&port), "{errors}");
-    let mut sender = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
+    let mut sender = TcpStream::connect(reserved.on_localhost()).unwrap();
     sender.write_all(b"{\"message\":\"hello\"}\n").unwrap();
     let mut line = String::new();
     BufReader::new(logger.stdout.take().unwrap()).read_line(&mut line).unwrap();

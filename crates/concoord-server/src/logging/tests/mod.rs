@@ -2,6 +2,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::time::Instant;
 
+use concoord_test::ReservedPort;
 use serde_json::Value;
 use tracing::subscriber::with_default;
 
@@ -53,8 +54,8 @@ fn record_is_a_json_line_that_names_its_replica() {
 
 #[test]
 fn absent_logger_never_blocks_and_later_gets_the_number_of_dropped_records() {
-    let (listener, address) = bound();
-    drop(listener);
+    let port = ReservedPort::any();
+    let address = port.on_localhost().to_string();
     let records = QUEUE_RECORDS_MAX as u64 + 100;
     logging_to(address.clone(), || {
         let start = Instant::now();
