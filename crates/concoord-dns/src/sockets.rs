@@ -146,19 +146,16 @@ impl DnsSockets {
 }
 
 /// Sockets at that address. Other programs of the same user can open the port too if `is_shared`.
-/// Port 0 selects one port for both.
-fn open_pair(mut address: SocketAddr, is_shared: bool) -> io::Result<(UdpSocket, TcpListener)> {
+fn open_pair(address: SocketAddr, is_shared: bool) -> io::Result<(UdpSocket, TcpListener)> {
     let udp = new_socket(address, Type::DGRAM, Protocol::UDP, is_shared)?;
     let tcp = new_socket(address, Type::STREAM, Protocol::TCP, is_shared)?;
     udp.set_recv_buffer_size(RECEIVE_BYTES)?;
     udp.bind(&address.into())?;
-    let udp = UdpSocket::from(udp);
-    address.set_port(udp.local_addr()?.port());
     // Connections that ended a moment ago must not block the port.
     tcp.set_reuse_address(true)?;
     tcp.bind(&address.into())?;
     tcp.listen(BACKLOG)?;
-    Ok((udp, tcp.into()))
+    Ok((udp.into(), tcp.into()))
 }
 
 fn new_socket(
@@ -252,7 +249,7 @@ mod tests {
     #[test]
     fn address_of_another_host_is_refused() {
         // 192.0.2.0/24 is reserved for documentation, so no host has it.
-        let error = DnsSockets::open(&[[192, 0, 2, 1].into()], 0, "example.com").unwrap_err();
+        let error = DnsSockets::open(&[[192, 0, 2, 1].into()], 5353, "example.com").unwrap_err();
         assert!(error.to_string().contains("not an address of this host"), "{error}");
     }
 
@@ -263,13 +260,6 @@ mod tests {
         let ips = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         let sockets = DnsSockets::open(&ips, port.number, "example.com").unwrap();
         assert_eq!((sockets.udp.len(), sockets.tcp.len()), (2, 2));
-    }
-
-    #[test]
-    fn port_0_selects_one_port_for_udp_and_tcp() {
-        let ips = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        let sockets = DnsSockets::open(&ips, 0, "example.com").unwrap();
-        assert_eq!((sockets.udp.len(), sockets.tcp.len()), (2, 2));
-        assert_eq!(sockets.to_string().split(", ").count(), 2, "{sockets}");
+        assert_eq!(sockets.to_string(), format!("0.0.0.0:{0}, [::]:{0}", port.number));
     }
 }
