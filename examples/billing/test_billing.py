@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 from billing import SCHEMA
@@ -49,10 +50,13 @@ def test_each_subscriber_pays_once_a_night(concoord_cluster_of, tmp_path):
         provider = stack.enter_context(PausingProvider())
         threading.Thread(target=provider.serve_forever).start()
         stack.callback(provider.shutdown)
+        # Choose a distant hour, so that no third night becomes due while the test runs.
+        cron = f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"
 
         def start():
             program = [sys.executable, Path(__file__).with_name("billing.py")]
             command = [*program, tmp_path / "db", provider.url, "--cluster", cluster.address]
+            command += ["--cron", cron]
             process = stack.enter_context(
                 subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
             )
