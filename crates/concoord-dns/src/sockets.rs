@@ -256,7 +256,9 @@ mod tests {
     /// An IPv6 socket that also took IPv4 would collide with the other one.
     #[test]
     fn both_wildcards_share_a_port() {
-        let port = ReservedPort::any();
+        let is_free_for_udp = |port| UdpSocket::bind(("0.0.0.0", port)).is_ok();
+        let mut ports = std::iter::repeat_with(ReservedPort::pick);
+        let port = ports.find(|port| is_free_for_udp(port.number)).unwrap();
         let ips = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         let sockets = DnsSockets::open(&ips, port.number, "example.com").unwrap();
         assert_eq!((sockets.udp.len(), sockets.tcp.len()), (2, 2));

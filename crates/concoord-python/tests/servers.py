@@ -22,7 +22,7 @@ ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 
 @contextlib.contextmanager
 def reserved_port() -> Iterator[int]:
-    """Yield a port that the kernel assigns to no other socket, but that a server can bind."""
+    """Reserve a port on 127.0.0.1. The kernel assigns it to no one, but a server can bind it."""
     with socket.socket() as reservation:
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reservation.bind(("127.0.0.1", 0))

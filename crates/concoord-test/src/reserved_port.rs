@@ -6,8 +6,8 @@ use socket2::{Domain, Socket, Type};
 
 /// A TCP port that is reserved on all IPv4 addresses until this value is dropped.
 ///
-/// The kernel does not assign the port to other sockets. It refuses connections to the port until
-/// a server binds it with `SO_REUSEADDR`, as `TcpListener::bind` does.
+/// The kernel does not assign the port to other sockets. Connections fail until a server listens on
+/// the port. The server must set `SO_REUSEADDR`, as `TcpListener::bind` does.
 #[derive(Debug)]
 pub struct ReservedPort {
     pub number: u16,
@@ -16,8 +16,8 @@ pub struct ReservedPort {
 }
 
 impl ReservedPort {
-    /// Reserves a port that no socket uses.
-    pub fn any() -> Self {
+    /// Reserves a port that no IPv4 TCP socket uses.
+    pub fn pick() -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_reuse_address(true).unwrap();
         socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)).into()).unwrap();

@@ -1,14 +1,12 @@
 //! The command line as scripts use it: exit codes, standard output and standard error.
 
-use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
 
 use concoord_test::{ReservedPort, until};
 
-use crate::processes::{Host, bootstrap, concoord};
+use crate::processes::{Host, bootstrap, concoord, write_fake_python};
 
 const COUNTER: &str = "concoord.object.counter.Counter";
 
@@ -90,7 +88,7 @@ fn invalid_durations_are_reported_with_the_valid_range() {
 #[test]
 fn replica_on_all_addresses_advertises_an_address_of_the_host() {
     let host = Host::new();
-    let port = ReservedPort::any();
+    let port = ReservedPort::pick();
     let any = Host::at(SocketAddr::from(([0, 0, 0, 0], port.number)), &[]);
     until("it serves", || any.status().is_ok_and(|status| status.ready));
     let known = any.status().unwrap().replica.address.as_ip().unwrap();
@@ -118,7 +116,7 @@ fn port_in_use_exits_with_3() {
 
 #[test]
 fn unreachable_cluster_exits_with_5() {
-    let port = ReservedPort::any();
+    let port = ReservedPort::pick();
     let boot = port.on_localhost().to_string();
     for arguments in [
         &["status", "-b", &boot, "--timeout", "0.3"][..],
@@ -133,12 +131,10 @@ fn unreachable_cluster_exits_with_5() {
 #[test]
 fn python_without_the_package_is_reported() {
     let folder = tempfile::tempdir().unwrap();
-    let python = folder.path().join("python");
-    fs::write(&python, "#!/bin/sh\necho \"No module named 'concoord'\" >&2\nexit 1\n").unwrap();
-    fs::set_permissions(&python, Permissions::from_mode(0o755)).unwrap();
-    let python = python.to_str().unwrap();
+    let commands = "echo \"No module named 'concoord'\" >&2; exit 1";
+    let python = write_fake_python(folder.path(), commands);
     for (command, exit) in [(&["object"][..], 1), (&["replica", "-a", "127.0.0.1"], 4)] {
-        let (code, errors) = ended(&[command, &["-o", "a.B", "--python", python]].concat());
+        let (code, errors) = ended(&[command, &["-o", "a.B", "--python", &python]].concat());
         assert_eq!(code, exit, "{errors}");
         assert!(errors.contains("`pip install .`"), "{errors}");
     }
@@ -162,7 +158,7 @@ fn closed_output_is_no_error() {
 
 #[test]
 fn logger_prints_received_records() {
-    let reserved = ReservedPort::any();
+    let reserved = ReservedPort::pick();
     let port = reserved.number.to_string();
     let mut logger = concoord(&["logger", "-a", "127.0.0.1", "-p", &port])
         .stdout(Stdio::piped())

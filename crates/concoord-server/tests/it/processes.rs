@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
@@ -28,6 +28,16 @@ pub(crate) fn concoord(arguments: &[&str]) -> Command {
     command
 }
 
+/// Writes an executable shell script with the name `python`. Returns its path.
+pub(crate) fn write_fake_python(folder: &Path, commands: &str) -> String {
+    let path = folder.join("python").to_str().unwrap().to_owned();
+    // Write from another process. If this one had the file open, a child of another test could
+    // inherit the descriptor, and running the script would fail with ETXTBSY.
+    let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
+    assert!(Command::new("sh").args(["-c", write, &path, commands]).status().unwrap().success());
+    path
+}
+
 /// A loopback address that belongs to one test. No other test can take the port of a killed
 /// replica, and survivors do not connect to replicas of other tests.
 pub(crate) struct Host {
@@ -46,7 +56,9 @@ impl Host {
     pub(crate) fn with(env: Vec<(String, String)>) -> Self {
         static HOSTS: AtomicU8 = AtomicU8::new(2);
         let [_, _, high, low] = std::process::id().to_be_bytes();
-        let ip = Ipv4Addr::new(127, high, low, HOSTS.fetch_add(1, Relaxed));
+        let nth = HOSTS.fetch_add(1, Relaxed);
+        assert!(nth >= 2, "the tests have used all 254 addresses of this process");
+        let ip = Ipv4Addr::new(127, high, low, nth);
         Self { ip, port_next: AtomicU16::new(14000), disk: TempDir::new().unwrap(), env }
     }
 

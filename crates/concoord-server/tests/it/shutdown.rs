@@ -1,7 +1,5 @@
 //! Replicas that are suspended, told to stop, or refused by a cluster.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,7 +7,9 @@ use concoord::Error;
 use concoord_test::{SOON, fake_worker, until};
 use rustix::process::Signal;
 
-use crate::processes::{Host, Load, Replica, bootstrap, check_agreement, client, leader};
+use crate::processes::{
+    Host, Load, Replica, bootstrap, check_agreement, client, leader, write_fake_python,
+};
 
 /// The limit for a replica to stop after a signal. It takes less than a second; twice that, because
 /// other tests run at the same time. All timeouts that it could wait for are longer.
@@ -132,14 +132,11 @@ fn leader_and_follower_can_stop_at_the_same_time() {
 
 /// A fake Python interpreter that hosts any class.
 fn fake_python(folder: &Path) -> String {
-    let python = folder.join("python");
     let worker: Vec<_> = fake_worker::command("fake_worker")
         .iter()
         .map(|word| format!("'{}'", word.to_str().unwrap()))
         .collect();
-    fs::write(&python, format!("#!/bin/sh\nexec {}\n", worker.join(" "))).unwrap();
-    fs::set_permissions(&python, fs::Permissions::from_mode(0o755)).unwrap();
-    python.to_str().unwrap().to_owned()
+    write_fake_python(folder, &format!("exec {}", worker.join(" ")))
 }
 
 #[test]

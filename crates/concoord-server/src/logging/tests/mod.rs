@@ -54,7 +54,7 @@ fn record_is_a_json_line_that_names_its_replica() {
 
 #[test]
 fn absent_logger_never_blocks_and_later_gets_the_number_of_dropped_records() {
-    let port = ReservedPort::any();
+    let port = ReservedPort::pick();
     let address = port.on_localhost().to_string();
     let records = QUEUE_RECORDS_MAX as u64 + 100;
     logging_to(address.clone(), || {

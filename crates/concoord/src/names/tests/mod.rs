@@ -318,7 +318,8 @@ fn errors_name_the_server_and_its_answer() {
 fn error_says_that_no_dns_server_listens() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let gone = socket.local_addr().unwrap();
-    drop(socket);
+    // A connected socket keeps its port, and the kernel refuses datagrams from other senders.
+    socket.connect("127.0.0.1:1").unwrap();
     let text = Resolver::with_servers(vec![gone]).fail(DOMAIN, None);
     assert!(text.contains(&format!("{gone}: no DNS server listens there")), "{text}");
 }
