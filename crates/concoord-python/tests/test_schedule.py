@@ -17,6 +17,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from dev import CONCOORD, until
 from frames import WorkerProcess
+from servers import reserved_port
 
 import concoord
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
@@ -103,6 +104,32 @@ with Schedule({cluster.address!r}, name={schedule._client.name!r}).take() as run
     assert (run.attempt, run.token > token, schedule.next_due()) == (2, True, run.due)
     run.complete()
     assert schedule.next_due() == run.due + DAY
+
+
+def test_run_of_a_killed_waiter_goes_to_another_as_the_second_attempt():
+    with (
+        Cluster(1, Schedule, options=["--session-timeout", "5"]) as cluster,
+        Schedule(cluster.address, every=DAY) as schedule,
+    ):
+        due = schedule.next_due()
+        program = f"from concoord.proxy.schedule import *; Schedule({cluster.address!r}).take()"
+        with subprocess.Popen([sys.executable, "-c", program]) as killed:
+            try:
+                until(lambda: waiters(schedule) == 1)
+            finally:
+                killed.kill()
+        cluster.advance(days=1)
+        with schedule.take(timeout=20) as run:
+            assert (run.due, run.attempt) == (due, 2)
+
+
+def test_worker_starts_while_the_first_replica_of_its_list_is_down(cluster):
+    with (
+        reserved_port() as down,
+        Schedule(f"127.0.0.1:{down},{cluster.address}", name="one is down", every=DAY) as schedule,
+    ):
+        cluster.advance(days=1)
+        schedule.take(timeout=20).complete()
 
 
 def test_exception_releases_the_run_and_its_token_is_invalid(cluster, connect):
