@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import pickle
-import re
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,9 +20,9 @@ if TYPE_CHECKING:
 
     from cluster import Cluster
 
-FIRST, SECOND = tutorial.commands()
-SUDO_FIRST, SUDO_JOIN = re.findall(r"^\$ (sudo .*)$", tutorial.TUTORIAL.read_text(), re.MULTILINE)
-CODE = tutorial.section("Connecting to ConCoord Objects") + "\n"
+FIRST, SECOND = tutorial.REPLICAS
+SUDO_FIRST, SUDO_JOIN = tutorial.NAME_SERVERS
+CODE = tutorial.COUNT + tutorial.RESET
 DOCTEST = "cat >/var/tmp/code.txt; {sudo} /opt/concoord/bin/python -m doctest /var/tmp/code.txt"
 
 

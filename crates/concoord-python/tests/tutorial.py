@@ -1,4 +1,4 @@
-"""Runs the commands and the Python code of the tutorial.
+"""Runs the commands and the Python calls that the original ConCoord teaches in its tutorial.
 
 This is a separate program, so that it can use the tutorial's ports in its own network: `unshare
 --net python tutorial.py`.
@@ -18,26 +18,35 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-TUTORIAL = Path(__file__).parents[3] / "docs" / "tutorial.txt"
 PORTS = (14000, 14001)
 
+_REPLICA = "concoord replica -o concoord.object.counter.Counter"
+REPLICAS = (
+    f"{_REPLICA} -a 127.0.0.1 -p 14000",
+    f"{_REPLICA} -b 127.0.0.1:14000 -a 127.0.0.1 -p 14001",
+)
+NAME_SERVERS = (
+    f"sudo {_REPLICA} -a 127.0.0.1 -n counterdomain.com",
+    f"sudo {_REPLICA} -a 127.0.0.1 -b 127.0.0.1:14000 -n counterdomain.com",
+)
 
-def section(title: str, end: str | None = None) -> str:
-    """Return the text from one heading to another."""
-    _, found, text = TUTORIAL.read_text().partition(f"\n{title}\n")
-    assert found, title
-    return text.partition(f"\n{end}\n")[0] if end else text
-
-
-def commands() -> list[str]:
-    """Return the shell commands that start replicas."""
-    text = section("Starting Replica Nodes", "Starting Replicas as Name Servers")
-    return re.findall(r"^\$ (.*)$", text, re.MULTILINE)
-
-
-def examples() -> list[doctest.Example]:
-    """Return the lines of Python code, each with its expected output."""
-    return doctest.DocTestParser().get_examples(section("Connecting to ConCoord Objects") + "\n")
+_CONNECT = """\
+>>> from concoord.proxy.counter import Counter
+>>> c = Counter("127.0.0.1:14000, 127.0.0.1:14001")
+"""
+COUNT = f"""{_CONNECT}\
+>>> c.increment()
+>>> c.increment()
+>>> c.getvalue()
+2
+"""
+RESET = f"""{_CONNECT}\
+>>> c.increment()
+>>> c.__concoordinit__()
+>>> c.increment()
+>>> c.getvalue()
+1
+"""
 
 
 def set_loopback_up() -> None:
@@ -63,33 +72,28 @@ def start(stack: ExitStack, command: str) -> subprocess.Popen[str]:
     return replica
 
 
-def run(lines: list[doctest.Example]) -> None:
+def run(code: str) -> None:
     """Run lines of Python. Each must print the expected output."""
-    test = doctest.DocTest(lines, {}, TUTORIAL.name, str(TUTORIAL), 0, None)
+    test = doctest.DocTestParser().get_doctest(code, {}, "tutorial", None, 0)
     runner = doctest.DocTestRunner()
     runner.run(test, clear_globs=False)
-    assert (runner.failures, runner.tries) == (0, len(lines))
+    assert (runner.failures, runner.tries) == (0, code.count(">>> "))
     test.globs["c"].close()
 
 
 def main() -> None:
     """Run the tutorial, and check that any one of its replicas suffices."""
     set_loopback_up()
-    lines = examples()
-    assert len(lines) == 11, lines
-    again = next(at for at in range(1, len(lines)) if lines[at].source == lines[0].source)
     with ExitStack() as stack:
-        replicas = [start(stack, command) for command in commands()]
-        assert len(replicas) == 2
-        run(lines)
-        # The tutorial says "as long as one of the replicas is alive". Test both.
-        for index, command in enumerate(commands()):
+        replicas = [start(stack, command) for command in REPLICAS]
+        run(COUNT + RESET)
+        for index, command in enumerate(REPLICAS):
             replicas[index].kill()
             replicas[index].wait()
-            run(lines[again:])
+            run(RESET)
             if index == 0:
                 replicas[index] = start(stack, command)
-                run(lines[again:])
+                run(RESET)
 
 
 if __name__ == "__main__":

@@ -69,22 +69,21 @@ fn gives(at: IpAddr, replicas: &[&Replica]) -> Duration {
     started.elapsed()
 }
 
-/// The tutorial's commands for name servers.
-fn tutorial() -> Vec<String> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/tutorial.txt");
-    let page = fs::read_to_string(page).unwrap();
-    let (_, section) = page.split_once("\nMaster Name Server\n").unwrap();
-    let (section, _) = section.split_once("\nAmazon Route53 Name Server\n").unwrap();
-    let lines = section.lines().filter_map(|line| line.trim().strip_prefix("$ "));
-    lines.map(|line| line.trim_start_matches("sudo ").to_owned()).collect()
-}
-
+/// The commands come from the tutorial of the original ConCoord, and must keep working.
 #[test]
 fn queries_of_the_tutorial_are_answered() {
-    let commands = tutorial();
-    let (replicas, queries): (Vec<_>, Vec<_>) =
-        commands.iter().partition(|line| line.starts_with("concoord"));
-    assert_eq!((replicas.len(), queries.len()), (2, 5), "{commands:?}");
+    let replica = "concoord replica -o concoord.object.counter.Counter -a 127.0.0.1";
+    let replicas = [
+        format!("{replica} -n counterdomain.com"),
+        format!("{replica} -b 127.0.0.1:14000 -n counterdomain.com"),
+    ];
+    let queries = [
+        "dig -t a counterdomain.com",
+        "dig -t srv _concoord._tcp.counterdomain.com",
+        "dig -t txt counterdomain.com",
+        "dig -t ns counterdomain.com",
+        "dig -t txt counterdomain.com @127.0.0.1",
+    ];
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
     let mut script =
