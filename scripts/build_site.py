@@ -15,9 +15,12 @@ import tomllib
 
 CONFIG = tomllib.loads(Path("zensical.toml").read_text())["project"]
 COPIES = Path(CONFIG["docs_dir"])
-REPOSITORY = CONFIG["extra"]["social"][0]["link"]
+# The address of the repository on a forge. Without one, links to source files become plain text.
+REPOSITORY = os.environ.get("SITE_REPOSITORY")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 FENCE = r"^```(?s:.*?)^```$"
+CODE = r"`[^`\n]*`"
+LINK = rf"\[(?P<text>(?:{CODE}|[^][`])*)\]\((?P<path>[^):#]+)(?P<anchor>#[^)]*)?\)"
 
 
 def main() -> int:
@@ -69,17 +72,21 @@ def convert(page: Path, pages: list[Path]) -> str:
     """Return the text of a page for the site."""
 
     def link(match: re.Match[str]) -> str:
-        if not match[1]:
+        text, path, anchor = match["text"], match["path"], match["anchor"] or ""
+        if not path:
             return match[0]
-        target = Path(os.path.normpath(page.parent / match[1]))
+        target = Path(os.path.normpath(page.parent / path))
         if target in pages or target.is_relative_to("docs/images"):
             return match[0]
         if not target.exists():
-            sys.exit(f"{page}: the link to {match[1]} is broken")
+            sys.exit(f"{page}: the link to {path} is broken")
         # A link to a folder of pages leads to the first one.
         if inside := [other.name for other in pages if other.parent == target]:
-            return f"]({Path(match[1], inside[0])}"
-        return f"]({REPOSITORY}/{'tree' if target.is_dir() else 'blob'}/main/{target}"
+            return f"[{text}]({Path(path, inside[0])}{anchor})"
+        if not REPOSITORY:
+            return text if str(target) in text else f"{text} (`{target}`)"
+        kind = "tree" if target.is_dir() else "blob"
+        return f"[{text}]({REPOSITORY}/{kind}/main/{target}{anchor})"
 
     def item(match: re.Match[str]) -> str:
         if not match[1]:
@@ -94,7 +101,7 @@ def convert(page: Path, pages: list[Path]) -> str:
         if not (page.parent / image).exists():
             sys.exit(f"{page}: the image {image} is missing")
     # Each first alternative skips code.
-    text = re.sub(rf"(?m){FENCE}|`[^`\n]*`|\]\(([^):#]+)(?=[)#])", link, text)
+    text = re.sub(rf"(?m){FENCE}|{CODE}|{LINK}", link, text)
     return re.sub(rf"(?m){FENCE}|^(- |\d+\. ).*(?:\n+  .*)*", item, text)
 
 

@@ -22,6 +22,8 @@ jobs:
         with:
           persist-credentials: false
       - run: scripts/site
+        env:
+          SITE_REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
       - uses: actions/upload-pages-artifact@v4
         with:
           path: target/site
