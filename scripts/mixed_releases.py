@@ -1,6 +1,6 @@
 """Mix two releases in one cluster under load. `make test-upgrade` builds them and runs this.
 
-The new release has protocol version 2: see `crates/concoord-core/tests/next_version.patch`.
+The new release has protocol version 3: see `crates/concoord-core/tests/next_version.patch`.
 """
 
 from __future__ import annotations
@@ -103,18 +103,18 @@ def main(cluster: Cluster) -> None:
         (1, NEW),
     ]:
         cluster.exchange(n, program)
-        assert cluster_version() == 1
+        assert cluster_version() == 2
     assert "received the new message" in cluster.log.read_text()
     assert "applied the new entry" not in cluster.log.read_text()
     assert not any(result.isdigit() for results in cluster.results for result in results)
 
     cluster.exchange(2, NEW)
-    while cluster_version() == 1 or "applied the new entry" not in cluster.log.read_text():
+    while cluster_version() == 2 or "applied the new entry" not in cluster.log.read_text():
         time.sleep(0.1)
 
     # The old release now refuses the data folder, and leaves it intact.
     assert cluster.start(0, OLD).wait(30) != 0
-    assert "the cluster uses protocol version 2" in cluster.log.read_text()
+    assert "the cluster uses protocol version 3" in cluster.log.read_text()
     cluster.exchange(0, NEW)
 
     # Each call took effect once, and the result changed at one point of the log.

@@ -70,8 +70,8 @@ impl Code {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeId(pub u64);
 
-/// The conversion of all hosted objects to new code. Its result depends only on these fields and on
-/// the objects, so it is the same on all replicas.
+/// The conversion of all hosted objects to new code. Its result depends only on these fields, the
+/// objects and the cluster version, so it is the same on all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
     /// The id of the upgrade. It seeds the random numbers of the migration.
@@ -104,4 +104,6 @@ pub enum UpgradeError {
     TooManyCalls,
     #[error("the operator has cancelled the upgrade, or has lost the connection")]
     Cancelled,
+    #[error("the cluster has just switched to a new release of ConCoord: repeat the command")]
+    VersionRaised,
 }

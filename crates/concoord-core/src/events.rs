@@ -13,6 +13,7 @@ use crate::durable::{Persist, Snapshot};
 use crate::error::{ExternalError, FatalError};
 use crate::protocol::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
 use crate::snapshot::SnapshotMetadata;
+use crate::version::Version;
 use crate::view::{ClusterId, Member, Process, ReplicaId, View};
 
 /// The configuration of a replica.
@@ -211,14 +212,16 @@ pub enum WorkerAction {
         index: u64,
         time_ms: u64,
         clock_ms: u64,
+        version: Version,
         calls: Vec<HostedCall>,
     },
     Read {
         time_ms: u64,
+        version: Version,
         calls: Vec<HostedCall>,
     },
     Snapshot(u64),
-    Checkpoint(u64),
+    Checkpoint(u64, Version),
     Restore(Bytes),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.
@@ -236,8 +239,8 @@ pub enum CodeAction {
     /// [`Event::Restored`] follows.
     Load(Arc<Code>),
     /// After all earlier requests, copy the objects to a second worker and migrate them there.
-    /// [`Event::Prepared`] follows.
-    Prepare(Migration),
+    /// [`Event::Prepared`] follows. The version is that of the cluster.
+    Prepare(Migration, Version),
     /// Replace the worker by the second one, which has this code. Later requests wait until the
     /// migration has succeeded. Unfinished snapshots may be lost.
     Commit(Arc<Code>),

@@ -48,9 +48,10 @@ use crate::raft::{Committed, Consensus, GENESIS, Random, Recovery, Replayed, Sna
 use crate::readiness::{NotReady, text};
 use crate::requests::{Requests, Room};
 use crate::snapshots::Snapshots;
-use crate::state_machine::Effect;
 pub use crate::state_machine::Hosting;
+use crate::state_machine::{Effect, Machine};
 use crate::upgrades::Upgrades;
+use crate::version::Version;
 use crate::view::{Cause, Change, Member, ReplicaId, View};
 use crate::witness;
 
@@ -646,21 +647,9 @@ impl Replica {
     fn apply_entry(&mut self, (index, term): (u64, u64), data: &[u8]) -> Result<(), FatalError> {
         let (times, commands) =
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
-        let me = self.base.id();
-        let now = self.base.now();
         let old_code = Arc::clone(self.code());
-        let Self { requests, base: Base { machine, actions, .. }, .. } = self;
-        let times = machine.set_times(times);
-        let mut effects = EntryEffects {
-            index,
-            times,
-            me,
-            now,
-            requests,
-            actions,
-            calls: Vec::new(),
-            is_checkpoint: false,
-        };
+        self.base.machine.set_times(times);
+        let (machine, mut effects) = self.machine_at(index);
         // Timers that are due fire before the commands.
         machine.begin((index, term), &mut |effect| effects.handle(effect));
         // Apply the commands in order. `Machine` detects calls that have run before.
@@ -684,11 +673,33 @@ impl Replica {
         Ok(())
     }
 
+    /// Returns the state machine, and the receiver of its effects for the entry at `index`.
+    fn machine_at(&mut self, index: u64) -> (&mut Machine, EntryEffects<'_>) {
+        let (me, now, version) = (self.base.id(), self.base.now(), self.base.view().version);
+        let Self { requests, base: Base { machine, actions, .. }, .. } = self;
+        let effects = EntryEffects {
+            index,
+            times: Times { time_ms: machine.state.time_ms, clock_ms: machine.state.clock_ms },
+            version,
+            me,
+            now,
+            requests,
+            actions,
+            calls: Vec::new(),
+            is_checkpoint: false,
+        };
+        (machine, effects)
+    }
+
     fn apply_change(&mut self, index: u64, change: Change) -> Result<(), FatalError> {
-        let base = &mut self.base;
         if let Change::RaiseVersion(version) = change {
-            base.config().member.versions.check(version)?;
+            self.base.config().member.versions.check(version)?;
+            let (machine, mut effects) = self.machine_at(index);
+            machine.version_raised(index, &mut |effect| effects.handle(effect));
+            effects.pass_calls();
+            self.upgrades.prepare(&mut self.base);
         }
+        let base = &mut self.base;
         if matches!(change, Change::Promote(_)) && base.view().id().creator == Some(base.id()) {
             base.actions.push(Action::NewCluster(base.view().cluster));
         }
@@ -996,6 +1007,7 @@ impl Replica {
 struct EntryEffects<'a> {
     index: u64,
     times: Times,
+    version: Version,
     me: ReplicaId,
     now: Duration,
     requests: &'a mut Requests,
@@ -1011,7 +1023,8 @@ impl EntryEffects<'_> {
         match effect {
             Effect::Host(call) => self.calls.push(call),
             Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
-                let apply = WorkerAction::Apply { index, time_ms, clock_ms, calls: vec![call] };
+                let (version, calls) = (self.version, vec![call]);
+                let apply = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                 self.actions.push(Action::Worker(apply));
             }
             Effect::Skip(number) => {
@@ -1047,6 +1060,7 @@ impl EntryEffects<'_> {
             index: self.index,
             time_ms: self.times.time_ms,
             clock_ms: self.times.clock_ms,
+            version: self.version,
             calls: std::mem::take(&mut self.calls),
         }));
     }

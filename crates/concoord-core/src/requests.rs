@@ -583,8 +583,8 @@ impl Requests {
         }
         let calls = self.reads.take_hosted(&mut base.machine);
         if !calls.is_empty() {
-            let time_ms = base.machine.state.time_ms;
-            base.actions.push(Action::Worker(WorkerAction::Read { time_ms, calls }));
+            let (time_ms, version) = (base.machine.state.time_ms, base.view().version);
+            base.actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
         }
         backups
     }

@@ -442,7 +442,7 @@ impl Snapshots {
         let has_new_code = self.capture_started(save, base);
         let state = base.machine.capture();
         self.capture = Some(Capture { number, position, state, save, has_new_code });
-        base.actions.push(Action::Worker(WorkerAction::Checkpoint(number)));
+        base.actions.push(Action::Worker(WorkerAction::Checkpoint(number, base.view().version)));
     }
 
     /// Sets the snapshot that a peer gets if no newer one is ready in time.

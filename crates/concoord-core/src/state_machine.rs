@@ -180,13 +180,12 @@ impl Machine {
         hosted.or_else(|| objects::interface(class))
     }
 
-    /// Sets the times of the entry that is about to be applied, and returns them. They never decrease:
-    /// the leader may have proposed the entry before it had applied the last ones of its predecessor.
-    pub(crate) fn set_times(&mut self, times: Times) -> Times {
+    /// Sets the times of the entry that is about to be applied. They never decrease: the leader
+    /// may have proposed the entry before it had applied the last ones of its predecessor.
+    pub(crate) fn set_times(&mut self, times: Times) {
         let state = &mut self.state;
         state.time_ms = state.time_ms.max(times.time_ms);
         state.clock_ms = state.clock_ms.max(times.clock_ms);
-        Times { time_ms: state.time_ms, clock_ms: state.clock_ms }
     }
 
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.

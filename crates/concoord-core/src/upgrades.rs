@@ -98,7 +98,8 @@ impl Upgrades {
         if self.preparation.as_ref().is_none_or(|preparation| preparation.id != id) {
             let deadline = base.now().saturating_add(upgrade.migration.timeout);
             self.preparation = Some(Preparation { id, deadline, results: BTreeMap::new() });
-            base.actions.push(CodeAction::Prepare(upgrade.migration.clone()).into());
+            let prepare = CodeAction::Prepare(upgrade.migration.clone(), base.view().version);
+            base.actions.push(prepare.into());
         }
     }
 

@@ -42,9 +42,18 @@ pub struct UnsupportedVersion {
     supported: Versions,
 }
 
+impl Version {
+    /// The version of release 2.0.
+    pub const V1: Self = Self(1);
+    /// The version of release 2.1.
+    pub const V2: Self = Self(2);
+    /// The latest version whose formats are final. Tests keep its messages and files.
+    pub const RELEASED: Self = Self::V1;
+}
+
 impl Versions {
     /// The versions of this program.
-    pub const SUPPORTED: Self = Self { min: Version(1), max: Version(1) };
+    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V2 };
 
     /// Returns the highest version in both ranges, if there is one.
     #[must_use]

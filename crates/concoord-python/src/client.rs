@@ -20,6 +20,7 @@ use crate::interface::{self, InterfaceTuple};
 use crate::native_method;
 use crate::sent_calls::SentCalls;
 use crate::value::{arguments_from_python, raise, to_python};
+use crate::worker::check_client_is_allowed;
 
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
@@ -263,6 +264,7 @@ impl Client {
 
     /// Asks the replicas for the interface of the object.
     fn interface(&self, py: Python<'_>) -> PyResult<InterfaceTuple> {
+        check_client_is_allowed(py)?;
         let interface = py.detach(|| self.client.interface());
         interface.map(|it| interface::to_python(&it)).map_err(|error| to_exception(py, &error))
     }
@@ -327,6 +329,7 @@ impl Client {
         name: &str,
         connect: impl FnOnce(&str, Options) -> PyResult<concoord::Client>,
     ) -> PyResult<Self> {
+        check_client_is_allowed(py)?;
         if timeout.is_nan() || timeout <= 0.0 {
             return Err(PyValueError::new_err("the timeout must be more than 0 seconds"));
         }
@@ -412,6 +415,7 @@ impl Client {
         args: &Bound<'_, PyTuple>,
         kwargs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Arguments> {
+        check_client_is_allowed(method.py())?;
         if args.is_empty() && kwargs.is_none_or(|kwargs| kwargs.is_empty()) {
             return Ok(Arguments::default());
         }

@@ -10,7 +10,7 @@ use std::io::{self, IoSliceMut, PipeReader, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -24,6 +24,7 @@ use concoord_core::protocol::{
     Written, read_message, take_frame, write_frame,
 };
 use concoord_core::value::{Arguments, Exception, ExceptionDetails, Value};
+use concoord_core::version::Version;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -64,6 +65,14 @@ const FLUSH_AFTER: Duration = Duration::from_millis(2);
 /// Limit for the status of a snapshot process, in bytes. It is one sentence at most.
 const STATUS_BYTES_MAX: usize = 64 << 10;
 
+/// See [`Worker::guard_clients`]. The sockets of a client are hidden from Python's audit hooks.
+static CLIENT_GUARD: OnceLock<Py<PyAny>> = OnceLock::new();
+
+/// Raises an exception if a hosted object is about to use a client.
+pub(crate) fn check_client_is_allowed(py: Python<'_>) -> PyResult<()> {
+    CLIENT_GUARD.get().map_or(Ok(()), |check| check.call0(py).map(drop))
+}
+
 /// The connection of a worker to its replica.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct Worker(Mutex<Option<UnixStream>>);
@@ -86,6 +95,13 @@ impl Worker {
         Ok(concoord_os::disable_address_randomization()?)
     }
 
+    /// Makes all clients of this process call `check` before they connect or send. It may raise.
+    #[staticmethod]
+    #[pyo3(signature = (check, /))]
+    fn guard_clients(check: Py<PyAny>) {
+        CLIENT_GUARD.get_or_init(|| check);
+    }
+
     /// Executes the requests of the replica with `host` until the connection is closed.
     #[pyo3(signature = (host, /))]
     fn serve(&self, host: Bound<'_, PyAny>) -> PyResult<()> {
@@ -98,6 +114,7 @@ impl Worker {
             socket,
             class: String::new(),
             passes_commands: false,
+            version: Version::V1,
             incoming,
             pipes,
             outgoing,
@@ -117,6 +134,8 @@ struct Service<'py> {
     class: String,
     /// Whether any method receives its `Command`, and so can make its caller wait.
     passes_commands: bool,
+    /// The cluster version of the current request. Results that a release has changed depend on it.
+    version: Version,
     incoming: BytesMut,
     /// Pipes from the replica, each for the state of the next message that reads or writes one.
     pipes: VecDeque<OwnedFd>,
@@ -181,13 +200,15 @@ impl<'py> Service<'py> {
                 Ok(answer) => answer,
                 Err(error) => FromWorker::NotLoaded(message_of(py, &error)),
             },
-            ToWorker::Apply { index, time_ms, clock_ms, calls } => {
+            ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
+                self.set_version(version)?;
                 let skips_first = calls.first().is_some_and(|call| call.method == SKIPPED);
                 self.host.call_method1("begin", (index, time_ms, clock_ms, skips_first))?;
                 self.apply_all(calls)?;
                 self.last_part()?
             }
-            ToWorker::Read { time_ms, calls } => {
+            ToWorker::Read { time_ms, version, calls } => {
+                self.set_version(version)?;
                 self.host.call_method1("begin_read", (time_ms,))?;
                 for call in calls {
                     self.flush_if_due()?;
@@ -196,9 +217,11 @@ impl<'py> Service<'py> {
                 }
                 self.last_part()?
             }
-            ToWorker::Snapshot(number) => {
+            ToWorker::Snapshot(number) | ToWorker::Export(number) => {
                 let pipe = self.pipe()?;
-                match self.start_snapshot(number, &pipe, "snapshot") {
+                let is_export = matches!(message, ToWorker::Export(_));
+                let host_method = if is_export { "export" } else { "snapshot" };
+                match self.start_snapshot(number, &pipe, host_method) {
                     Ok(snapshot) => {
                         self.snapshots.push(snapshot);
                         return Ok(());
@@ -206,7 +229,8 @@ impl<'py> Service<'py> {
                     Err(error) => FromWorker::Snapshot(number, Err(message_of(py, &error).into())),
                 }
             }
-            ToWorker::Checkpoint(number) => {
+            ToWorker::Checkpoint(number, version) => {
+                self.set_version(version)?;
                 let pipe = self.pipe()?;
                 match self.start_snapshot(number, &pipe, "normalize") {
                     Ok(snapshot) => {
@@ -222,11 +246,19 @@ impl<'py> Service<'py> {
                 }
             }
             ToWorker::Restore => self.restore(None)?,
-            ToWorker::Migrate { id, time_ms, clock_ms } => {
+            ToWorker::Migrate { id, time_ms, clock_ms, version } => {
+                self.set_version(version)?;
                 self.restore(Some((id.0, time_ms, clock_ms)))?
             }
         };
         write_frame(&answer, &mut self.outgoing);
+        Ok(())
+    }
+
+    fn set_version(&mut self, version: Version) -> PyResult<()> {
+        if std::mem::replace(&mut self.version, version) != version {
+            self.host.call_method1("set_version", (version.0,))?;
+        }
         Ok(())
     }
 

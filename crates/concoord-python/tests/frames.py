@@ -21,6 +21,9 @@ from concoord._concoord import decode, encode
 
 HERE = Path(__file__).parent
 
+VERSION = 2
+"""The cluster version, unless a test names another one."""
+
 
 def _table():
     for byte in range(256):
@@ -89,13 +92,13 @@ def _calls(calls) -> bytes:
     return out
 
 
-def apply(index: int, time_ms: int, calls, clock_ms: int = 0) -> bytes:
+def apply(index: int, time_ms: int, calls, clock_ms: int = 0, version: int = VERSION) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(varint(1) + times + _calls(calls))
+    return frame(varint(1) + times + bytes([version]) + _calls(calls))
 
 
-def read(calls, time_ms: int = 0) -> bytes:
-    return frame(varint(2) + varint(time_ms) + _calls(calls))
+def read(calls, time_ms: int = 0, version: int = VERSION) -> bytes:
+    return frame(varint(2) + varint(time_ms) + bytes([version]) + _calls(calls))
 
 
 class Restore(bytes):
@@ -110,14 +113,20 @@ def restore(state: bytes) -> Restore:
     return made
 
 
+def migrate(state: bytes, version: int = VERSION) -> Restore:
+    made = Restore(frame(varint(6) + varint(1) + varint(0) + varint(0) + bytes([version])))
+    made.state = state
+    return made
+
+
 class StateRequest(bytes):
     """A frame that asks for a state."""
 
     number: int
 
 
-def _state_request(kind: int, number: int) -> StateRequest:
-    made = StateRequest(frame(varint(kind) + varint(number)))
+def _state_request(kind: int, number: int, rest: bytes = b"") -> StateRequest:
+    made = StateRequest(frame(varint(kind) + varint(number) + rest))
     made.number = number
     return made
 
@@ -126,8 +135,12 @@ def snapshot(number: int) -> StateRequest:
     return _state_request(3, number)
 
 
-def normalize(number: int) -> StateRequest:
-    return _state_request(5, number)
+def normalize(number: int, version: int = VERSION) -> StateRequest:
+    return _state_request(5, number, bytes([version]))
+
+
+def export(number: int) -> StateRequest:
+    return _state_request(7, number)
 
 
 CANCELLED = 7
@@ -274,6 +287,7 @@ class WorkerProcess:
         self.has_sets = False
         self.number = 0
         self.index = 0
+        self.version = VERSION
         self.wake_at: int | None = None
         if name is not None:
             self.loaded = self.ask(load(name, *more))
@@ -353,7 +367,7 @@ class WorkerProcess:
         """Apply the calls as one entry, and return their outcomes."""
         self.index = self.index + 1 if index is None else index
         time_ms = 1_700_000_000_000 + self.index if time_ms is None else time_ms
-        self.send(apply(self.index, time_ms, self._numbered(calls), clock_ms))
+        self.send(apply(self.index, time_ms, self._numbered(calls), clock_ms, self.version))
         done = []
         # Results may arrive in several parts.
         while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken):
@@ -367,18 +381,18 @@ class WorkerProcess:
         return outcome
 
     def read(self, method: str, *args):
-        kind, [(_, outcome)], _ = self.ask(read(self._numbered([(method, args)])))
+        kind, [(_, outcome)], _ = self.ask(read(self._numbered([(method, args)]), 0, self.version))
         assert kind == "done"
         return outcome
 
-    def snapshot(self) -> bytes:
-        kind, number, state = self.ask(snapshot(7))
+    def snapshot(self, request=snapshot) -> bytes:
+        kind, number, state = self.ask(request(7))
         assert (kind, number) == ("snapshot", 7)
         assert isinstance(state, bytes), state
         return state
 
     def normalize(self) -> bytes:
-        assert self.ask(normalize(7)) == ("normalized", 7, None)
+        assert self.ask(normalize(7, self.version)) == ("normalized", 7, None)
         kind, _, state = self.answer()
         assert kind == "snapshot"
         assert isinstance(state, bytes), state

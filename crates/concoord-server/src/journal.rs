@@ -35,9 +35,10 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::call::{Outcome, Refusal};
 use concoord_core::protocol::{FromWorker, StepProgress, ToWorker};
 use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::version::Version;
 use tokio::sync::oneshot;
 
-use self::requests::{Requests, calls_of};
+use self::requests::{Requests, calls_of, state_number};
 
 /// Snapshots of the journal are numbered from here. Those of the core have smaller numbers.
 const OWN_SNAPSHOTS: u64 = 1 << 63;
@@ -86,6 +87,8 @@ pub(crate) struct Journal {
     wake_at: Option<u64>,
     /// The number of the last export. `export_tx` delivers its result.
     last_export: u64,
+    /// The cluster version of that export.
+    export_version: Version,
     export_tx: Option<oneshot::Sender<Result<Bytes, String>>>,
     progress: Progress,
 }
@@ -166,12 +169,21 @@ impl Journal {
 
     /// Requests the state after all calls so far, for a migration. It needs no checkpoint, even if
     /// it contains sets. The caller must add no calls until the upgrade has ended.
-    pub(crate) fn export(&mut self) -> oneshot::Receiver<Result<Bytes, String>> {
+    pub(crate) fn export(&mut self, version: Version) -> oneshot::Receiver<Result<Bytes, String>> {
         let (export_tx, export_rx) = oneshot::channel();
-        self.last_export += 1;
         self.export_tx = Some(export_tx);
-        self.requests.push(ToWorker::Snapshot(self.last_export));
+        self.export_version = version;
+        self.request_export();
         export_rx
+    }
+
+    fn request_export(&mut self) {
+        self.last_export += 1;
+        self.requests.push(if self.export_version >= Version::V2 {
+            ToWorker::Export(self.last_export)
+        } else {
+            ToWorker::Snapshot(self.last_export)
+        });
     }
 
     fn export_ended(&mut self, number: u64, result: Result<Bytes, String>) {
@@ -195,17 +207,17 @@ impl Journal {
     /// Adds a request of the core. Returns an event for the core if there is one at once.
     pub(crate) fn add(&mut self, action: WorkerAction) -> Option<Event> {
         match action {
-            WorkerAction::Apply { index, time_ms, clock_ms, calls } => {
-                self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, calls });
+            WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
+                self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
                 return self.limit_size();
             }
-            WorkerAction::Read { time_ms, calls } => {
-                self.requests.push(ToWorker::Read { time_ms, calls });
+            WorkerAction::Read { time_ms, version, calls } => {
+                self.requests.push(ToWorker::Read { time_ms, version, calls });
             }
             WorkerAction::Snapshot(number) => self.requests.push(ToWorker::Snapshot(number)),
-            WorkerAction::Checkpoint(number) => {
+            WorkerAction::Checkpoint(number, version) => {
                 self.is_own_snapshot_pending = false;
-                self.requests.push(ToWorker::Checkpoint(number));
+                self.requests.push(ToWorker::Checkpoint(number, version));
             }
             WorkerAction::Restore(state) => self.restore(state),
             WorkerAction::Skip(number) => return self.skip(number),
@@ -276,10 +288,10 @@ impl Journal {
             }
         }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
-        if let ToWorker::Snapshot(number) | ToWorker::Checkpoint(number) = *request {
+        if let Some(number) = state_number(request) {
             let request = request.clone();
             self.requests.mark_next_sent();
-            if matches!(request, ToWorker::Checkpoint(_)) {
+            if matches!(request, ToWorker::Checkpoint(..)) {
                 self.expect(Awaited::Checkpointed(number), now);
             }
             return NextMessage::SaveState(request, number);
@@ -427,9 +439,10 @@ impl Journal {
                 self.own_snapshot_ended(number);
                 self.outdated.extend(self.saved_state.replace(bytes.clone()));
                 self.requests.remove_until_state(number);
-                // A later snapshot may finish before an export. Both have the same state.
-                if self.requests.state_request(self.last_export).is_none() {
-                    self.export_ended(self.last_export, Ok(bytes.clone()));
+                // A later snapshot may finish before an export, whose request is then removed.
+                let is_awaited = self.export_tx.as_ref().is_some_and(|tx| !tx.is_closed());
+                if is_awaited && self.requests.state_request(self.last_export).is_none() {
+                    self.request_export();
                 }
                 (number < OWN_SNAPSHOTS).then_some(Event::Snapshot(number, Ok(bytes)))
             }

@@ -3,19 +3,20 @@
 //! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
 //! existing cluster runs the cluster's code instead, and only reports a difference.
 
-use std::future::ready;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concoord_core::code::Code;
 use concoord_core::durable::Snapshot;
 use concoord_core::object::Interface;
 use concoord_core::objects;
 use concoord_core::replica::Hosting;
 use concoord_core::snapshot::SnapshotMetadata;
+use concoord_core::version::Version;
 
 use crate::config::ObjectSpec;
 use crate::inbox::Inbox;
-use crate::worker::{LoadError, MigratedProcess, Worker};
+use crate::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
 
 /// Why a cluster can't start from a backup.
 #[derive(Debug, thiserror::Error)]
@@ -92,9 +93,26 @@ pub(crate) async fn migrate_backup(
     if local.fingerprint != saved.fingerprint {
         tracing::info!("migrating the backup to the code on this host");
         let migration = snapshot.replace_code(Arc::clone(local))?;
-        let state = ready(Ok(snapshot.object.take().unwrap_or_default()));
+        let state = by_field_names(snapshot.object.take().unwrap_or_default(), &saved, object);
+        let version = Version::default();
         snapshot.object =
-            Some(MigratedProcess::run(&object.worker, &migration, state).await?.state);
+            Some(MigratedProcess::run(&object.worker, &migration, version, state).await?.state);
     }
     Ok(snapshot)
+}
+
+/// Adds the names of the fields to the values in a backup. Only the backup's own code knows them.
+async fn by_field_names(
+    state: Bytes,
+    code: &Code,
+    object: &ObjectSpec,
+) -> Result<Bytes, LoadError> {
+    // The reason for a migration may be that this code no longer runs.
+    Ok(export_saved_state(&object.worker, code, state.clone()).await.unwrap_or_else(|error| {
+        tracing::warn!(
+            "the backup's own code does not run here, so the new code reads the values by their \
+             position. They are right only if no dataclass, named tuple or enum has changed: {error}"
+        );
+        state
+    }))
 }

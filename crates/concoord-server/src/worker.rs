@@ -19,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::code::{Code, Migration};
 use concoord_core::protocol::{FromWorker, ToWorker, Written, write_frame};
 use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::version::Version;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
@@ -58,13 +59,24 @@ impl MigratedProcess {
     pub(crate) async fn run(
         spec: &WorkerSpec,
         migration: &Migration,
+        version: Version,
         old_state: impl Future<Output = Result<Bytes, LoadError>>,
     ) -> Result<Self, LoadError> {
         let code = Arc::clone(&migration.code);
         let (mut process, old_state) = tokio::try_join!(Process::start(spec, &code), old_state)?;
-        let state = process.migrate(migration, old_state).await?;
+        let state = process.migrate(migration, version, old_state).await?;
         Ok(Self { process, code, state })
     }
+}
+
+/// Converts a saved state to the form that other code can migrate, with the code that wrote it.
+/// The packages of that code may have other versions by now.
+pub(crate) async fn export_saved_state(
+    spec: &WorkerSpec,
+    code: &Code,
+    state: Bytes,
+) -> Result<Bytes, LoadError> {
+    Process::start_with_any_packages(spec, code).await?.export(state).await
 }
 
 /// The worker. Its process is replaced when it ends.
@@ -116,15 +128,16 @@ impl Worker {
     pub(crate) async fn migrate(
         &self,
         migration: &Migration,
+        version: Version,
     ) -> Result<MigratedProcess, LoadError> {
-        let export = self.host.journal.borrow_mut().export();
+        let export = self.host.journal.borrow_mut().export(version);
         self.host.changed.notify_one();
         let state =
             async { export.await.expect("one migration runs at a time").map_err(LoadError) };
         // The leader aborts a pending upgrade in time, but not one that it has already committed.
         let limit = migration.timeout.saturating_add(self.host.spec.load_timeout);
         let migrated =
-            timeout(limit, MigratedProcess::run(&self.host.spec, migration, state)).await;
+            timeout(limit, MigratedProcess::run(&self.host.spec, migration, version, state)).await;
         migrated.map_err(|_| LoadError(format!("the migration did not end within {limit:?}")))?
     }
 

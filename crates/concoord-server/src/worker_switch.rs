@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use concoord_core::code::{Code, Migration};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
+use concoord_core::version::Version;
 use tokio::time::sleep;
 
 use crate::config::WorkerSpec;
@@ -73,7 +74,7 @@ impl WorkerSwitch {
             WorkerAction::Apply { .. }
             | WorkerAction::Read { .. }
             | WorkerAction::Snapshot(_)
-            | WorkerAction::Checkpoint(_)
+            | WorkerAction::Checkpoint(..)
             | WorkerAction::Skip(_)
             | WorkerAction::Code(_) => self.waiting.push_back(action),
         }
@@ -90,7 +91,9 @@ impl WorkerSwitch {
             };
             match code_action {
                 CodeAction::Load(code) => self.load(Arc::clone(code)),
-                CodeAction::Prepare(migration) => self.prepare(migration.clone()),
+                CodeAction::Prepare(migration, version) => {
+                    self.prepare(migration.clone(), *version)
+                }
                 CodeAction::Abort => self.next = None,
                 CodeAction::Commit(_) => {
                     if !self.try_commit() {
@@ -117,10 +120,10 @@ impl WorkerSwitch {
         self.replace(Worker::from_code(self.spec.clone(), code, self.inbox.clone()));
     }
 
-    fn prepare(&mut self, migration: Migration) {
+    fn prepare(&mut self, migration: Migration, version: Version) {
         let progress = Rc::<MigrationProgress>::default();
         let worker = Rc::clone(self.current());
-        let task = migrate(worker, migration, Rc::clone(&progress), self.inbox.clone());
+        let task = migrate(worker, migration, version, Rc::clone(&progress), self.inbox.clone());
         self.next = Some(NextWorker { progress, _migration: Task::spawn(task) });
     }
 
@@ -164,11 +167,12 @@ impl WorkerSwitch {
 async fn migrate(
     worker: Rc<Worker>,
     migration: Migration,
+    version: Version,
     progress: Rc<MigrationProgress>,
     inbox: Inbox,
 ) {
     loop {
-        let reason = match worker.migrate(&migration).await {
+        let reason = match worker.migrate(&migration, version).await {
             Ok(migrated) => {
                 progress.result.set(Some(migrated));
                 return inbox.post(Event::Prepared(migration.id, Ok(())));

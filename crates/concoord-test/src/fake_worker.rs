@@ -108,7 +108,9 @@ impl Fake {
                 std::mem::forget(pipes.pop_front());
                 FromWorker::Done { done: Vec::new(), wake_at: None }
             }
-            ToWorker::Snapshot(number) | ToWorker::Checkpoint(number) => {
+            ToWorker::Snapshot(number)
+            | ToWorker::Export(number)
+            | ToWorker::Checkpoint(number, _) => {
                 // Larger than the pipe's buffer.
                 let mut state = vec![0; 2 << 20];
                 state[..8].copy_from_slice(&self.total.to_le_bytes());

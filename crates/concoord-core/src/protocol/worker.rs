@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::call::{CallId, ObjectName, Outcome};
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
+use crate::version::Version;
 
 /// A request of a replica to its worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub enum ToWorker {
         /// The [log time](crate::object::Step::clock_ms) of the entry. Timers that are due fire
         /// before the calls.
         clock_ms: u64,
+        /// The cluster version at the entry.
+        version: Version,
         /// The calls.
         calls: Vec<HostedCall>,
     },
@@ -35,6 +38,8 @@ pub enum ToWorker {
         /// The time of the state, milliseconds since 1970. A worker that has started from a
         /// snapshot does not know it.
         time_ms: u64,
+        /// The cluster version.
+        version: Version,
         /// The calls.
         calls: Vec<HostedCall>,
     },
@@ -47,8 +52,8 @@ pub enum ToWorker {
     /// Create a checkpoint: write a snapshot as for [`ToWorker::Snapshot`], and restore it at once.
     /// So sets iterate as they do on a replica that starts from this snapshot.
     /// [`FromWorker::Checkpointed`] follows, and later calls wait for it. Then
-    /// [`FromWorker::Snapshot`] follows.
-    Checkpoint(u64),
+    /// [`FromWorker::Snapshot`] follows. The version is that of the cluster.
+    Checkpoint(u64, Version),
     /// As [`ToWorker::Restore`], for a snapshot that other code has written: also call
     /// `__concoord_migrate__` of each object.
     Migrate {
@@ -58,7 +63,12 @@ pub enum ToWorker {
         time_ms: u64,
         /// The log time.
         clock_ms: u64,
+        /// The cluster version.
+        version: Version,
     },
+    /// As [`ToWorker::Snapshot`], for a worker with other code: each value of an object is written
+    /// with the name of its field. Since version 2.
+    Export(u64),
 }
 
 /// A call or another step for the worker.

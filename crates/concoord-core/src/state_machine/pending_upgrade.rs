@@ -121,6 +121,15 @@ impl Machine {
         }
     }
 
+    /// Aborts the pending upgrade, since the entry at `index` has raised the cluster version. A
+    /// replica that starts from a later snapshot would migrate by other rules than those that have
+    /// begun already.
+    pub(crate) fn version_raised(&mut self, index: u64, emit: &mut impl FnMut(Effect)) {
+        if let Some(upgrade) = self.pending_upgrade() {
+            self.end_upgrade(index, upgrade.migration.id, Err(UpgradeError::VersionRaised), emit);
+        }
+    }
+
     /// Commits or aborts an upgrade at the entry with that index.
     pub(super) fn end_upgrade(
         &mut self,

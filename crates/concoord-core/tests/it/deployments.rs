@@ -19,6 +19,7 @@ fn founders(seed: u64, count: usize) -> World {
     world.removes_durable = false;
     for _ in 0..count {
         let node = world.add_node();
+        world.install(node, OLD);
         world.founders.push(world.address(node));
     }
     world

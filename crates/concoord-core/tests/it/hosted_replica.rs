@@ -125,7 +125,7 @@ impl Harness {
         for action in actions {
             match action {
                 Action::Worker(WorkerAction::Apply { calls, .. }) => self.open_calls.extend(calls),
-                Action::Worker(WorkerAction::Read { time_ms, calls }) => {
+                Action::Worker(WorkerAction::Read { time_ms, calls, .. }) => {
                     self.read_times_ms.push(time_ms);
                     self.open_calls.extend(calls);
                 }
@@ -134,7 +134,9 @@ impl Harness {
                 Action::Drain(connection) => self.drains.push(connection),
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
                 Action::Worker(WorkerAction::Snapshot(number)) => self.snapshots.push(number),
-                Action::Worker(WorkerAction::Checkpoint(number)) => self.checkpoints.push(number),
+                Action::Worker(WorkerAction::Checkpoint(number, _)) => {
+                    self.checkpoints.push(number)
+                }
                 Action::Persist(persist) => self.persists.push(persist),
                 Action::Save(snapshot) => self.saves.push(snapshot),
                 Action::Note(_, text) => self.notes.push(text),

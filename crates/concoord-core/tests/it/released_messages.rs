@@ -10,7 +10,7 @@ use std::path::Path;
 use concoord_core::protocol::{
     Answer, Hello, PeerMessage, Received, Request, Transfer, Welcome, read_message,
 };
-use concoord_core::version::Versions;
+use concoord_core::version::{Version, Versions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -22,7 +22,7 @@ fn decode<M: Debug + Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
 
 #[test]
 fn messages_of_all_supported_versions_are_decoded() {
-    for version in Versions::SUPPORTED.min.0..=Versions::SUPPORTED.max.0 {
+    for version in Versions::SUPPORTED.min.0..=Version::RELEASED.0 {
         let folder =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{version}"));
         let mut decoded = String::new();

@@ -219,6 +219,9 @@ class Worker:
     @staticmethod
     def disable_address_randomization() -> None:
         """Give the programs that this process executes the same addresses, if possible."""
+    @staticmethod
+    def guard_clients(check: Callable[[], None], /) -> None:
+        """Make all clients of this process call `check` before they connect or send."""
     def serve(self, host: Host, /) -> None:
         """Execute the requests of the replica with `host` until the connection is closed."""
 

@@ -18,7 +18,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback, _waits
+from concoord import _traceback, _version, _waits
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
 from concoord._fingerprint import fingerprint, imported_since, references
 from concoord._importer import Importer
@@ -138,6 +138,10 @@ class Host:
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         return [hosted.interface for hosted in classes], code, importer.sources
 
+    def set_version(self, version: int, /) -> None:
+        """Follow the rules of this cluster version from now on."""
+        _version.current = version
+
     @property
     def methods(self) -> dict[str, Any]:
         """The methods of the default object."""
@@ -239,6 +243,10 @@ class Host:
 
     def snapshot(self, to: int, status: int) -> int:
         """Write the current state to a pipe, in a forked process. Return its id."""
+        return self._states.write(self._state(), to, status)
+
+    def export(self, to: int, status: int) -> int:
+        """Write the state like `snapshot`, for a worker with other code."""
         return self._states.write(self._state(), to, status)
 
     def normalize(self, to: int, status: int) -> int:

@@ -117,8 +117,8 @@ impl Requests {
     /// Returns the unanswered reads.
     pub(super) fn reads(&self) -> impl Iterator<Item = WorkerAction> {
         self.all.iter().filter_map(|request| {
-            let ToWorker::Read { time_ms, calls } = request else { return None };
-            Some(WorkerAction::Read { time_ms: *time_ms, calls: calls.clone() })
+            let &ToWorker::Read { time_ms, version, ref calls } = request else { return None };
+            Some(WorkerAction::Read { time_ms, version, calls: calls.clone() })
         })
     }
 
@@ -162,8 +162,7 @@ impl Requests {
     /// Removes the request for that snapshot. Does nothing if it is for a checkpoint, which the
     /// next worker must make at the same index.
     pub(super) fn remove_snapshot(&mut self, number: u64) {
-        let request = ToWorker::Snapshot(number);
-        if let Some(at) = self.all.iter().position(|other| *other == request) {
+        if let Some(at) = self.all.iter().position(|it| snapshot_number(it) == Some(number)) {
             self.remove(at);
         }
     }
@@ -199,9 +198,7 @@ impl Requests {
     /// Returns the number of the first snapshot that the worker has not finished.
     pub(super) fn unfinished_snapshot(&self) -> Option<u64> {
         // Requests for finished ones are removed.
-        self.all.iter().take(self.sent).find_map(|request| {
-            if let ToWorker::Snapshot(number) = request { Some(*number) } else { None }
-        })
+        self.all.iter().take(self.sent).find_map(snapshot_number)
     }
 
     /// Returns the last call before the request for that state.
@@ -212,9 +209,25 @@ impl Requests {
     }
 
     pub(super) fn state_request(&self, number: u64) -> Option<usize> {
-        self.all.iter().position(|request| {
-            matches!(request, ToWorker::Snapshot(of) | ToWorker::Checkpoint(of) if *of == number)
-        })
+        self.all.iter().position(|request| state_number(request) == Some(number))
+    }
+}
+
+/// Returns the number of a request for a state.
+pub(super) fn state_number(request: &ToWorker) -> Option<u64> {
+    if let ToWorker::Checkpoint(number, _) = request {
+        Some(*number)
+    } else {
+        snapshot_number(request)
+    }
+}
+
+/// Returns the number of a request for a state that leaves the objects unchanged.
+fn snapshot_number(request: &ToWorker) -> Option<u64> {
+    if let ToWorker::Snapshot(number) | ToWorker::Export(number) = request {
+        Some(*number)
+    } else {
+        None
     }
 }
 
@@ -231,7 +244,8 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => calls,
         ToWorker::Load { .. }
         | ToWorker::Snapshot(_)
-        | ToWorker::Checkpoint(_)
+        | ToWorker::Export(_)
+        | ToWorker::Checkpoint(..)
         | ToWorker::Migrate { .. }
         | ToWorker::Restore => &[],
     }
@@ -239,10 +253,10 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
 
 /// Returns a copy of the request with other calls.
 fn with_calls(request: &ToWorker, calls: Vec<HostedCall>) -> ToWorker {
-    if let ToWorker::Apply { index, time_ms, clock_ms, .. } = *request {
-        ToWorker::Apply { index, time_ms, clock_ms, calls }
-    } else if let ToWorker::Read { time_ms, .. } = *request {
-        ToWorker::Read { time_ms, calls }
+    if let ToWorker::Apply { index, time_ms, clock_ms, version, .. } = *request {
+        ToWorker::Apply { index, time_ms, clock_ms, version, calls }
+    } else if let ToWorker::Read { time_ms, version, .. } = *request {
+        ToWorker::Read { time_ms, version, calls }
     } else {
         unreachable!("other requests have no calls")
     }

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::code::{Code, Migration, Sources};
 use concoord_core::limits::FRAME_BYTES_MAX;
 use concoord_core::protocol::{FromWorker, ToWorker, read_message, take_frame, write_frame};
+use concoord_core::version::Version;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -91,13 +92,47 @@ impl Process {
         Err(LoadError(reasons.join("\n")))
     }
 
+    /// Starts the first Python that can load this code, whatever versions it has.
+    pub(super) async fn start_with_any_packages(
+        spec: &WorkerSpec,
+        code: &Code,
+    ) -> Result<Self, LoadError> {
+        let mut reasons = Vec::new();
+        for command in &spec.commands {
+            let sources = Some(code.sources.clone());
+            match start(command, code.classes(), sources, spec.load_timeout).await {
+                Ok((process, _)) => return Ok(process),
+                Err(LoadError(reason)) => reasons.push(reason),
+            }
+        }
+        Err(LoadError(reasons.join("\n")))
+    }
+
+    /// Restores a state, and returns it as [`ToWorker::Export`] writes it.
+    pub(super) async fn export(&mut self, state: Bytes) -> Result<Bytes, LoadError> {
+        self.convert(state, ToWorker::Restore, ToWorker::Export(0)).await
+    }
+
     /// Restores and migrates a state that other code has written. Returns the new state.
     pub(super) async fn migrate(
         &mut self,
-        migration: &Migration,
+        &Migration { id, time_ms, clock_ms, .. }: &Migration,
+        version: Version,
         state: Bytes,
     ) -> Result<Bytes, LoadError> {
-        let ended = match self.run_migration(migration, state).await {
+        let migrate = ToWorker::Migrate { id, time_ms, clock_ms, version };
+        // After a checkpoint, sets iterate as they will in a worker that restores this state.
+        self.convert(state, migrate, ToWorker::Checkpoint(0, version)).await
+    }
+
+    /// Passes a state to the request `restore`, and returns the one that `save` writes as number 0.
+    async fn convert(
+        &mut self,
+        state: Bytes,
+        restore: ToWorker,
+        save: ToWorker,
+    ) -> Result<Bytes, LoadError> {
+        let ended = match self.try_convert(state, restore, save).await {
             Ok(result) => return result.map_err(LoadError),
             Err(_) => self.end_with_output().await,
         };
@@ -105,20 +140,20 @@ impl Process {
     }
 
     /// The outer error means that the worker has crashed; the inner one, that it reported an error.
-    async fn run_migration(
+    async fn try_convert(
         &mut self,
-        &Migration { id, time_ms, clock_ms, .. }: &Migration,
         state: Bytes,
+        restore: ToWorker,
+        save: ToWorker,
     ) -> Result<Result<Bytes, String>, ReadError> {
         let mut frame = BytesMut::new();
-        write_frame(&ToWorker::Migrate { id, time_ms, clock_ms }, &mut frame);
+        write_frame(&restore, &mut frame);
         state_pipes::send(&mut self.writer, &mut frame, state_pipes::write(state)?).await?;
         if let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? {
             return Ok(Err(reason.to_string()));
         }
-        // After a checkpoint, sets iterate as they will in a worker that restores this state.
         let states = self.states.get_mut();
-        write_frame(&ToWorker::Checkpoint(0), &mut frame);
+        write_frame(&save, &mut frame);
         state_pipes::send(&mut self.writer, &mut frame, states.read(0)?).await?;
         let reader = states.take(0).expect("it was just added");
         loop {

@@ -6,14 +6,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use concoord_core::version::Versions;
+use concoord_core::version::Version;
 use concoord_test::SOON;
 
 use crate::processes::{Host, client, concoord};
 
 #[test]
 fn data_folders_and_backups_of_all_versions_are_served() {
-    for version in 1..=Versions::SUPPORTED.max.0 {
+    for version in 1..=Version::RELEASED.0 {
         let archive =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{version}.tar.gz"));
         let folder = tempfile::tempdir().unwrap();

@@ -734,3 +734,15 @@ fn upgrade_is_aborted_when_too_many_calls_wait_and_none_is_lost() {
     let steps = harness.machine.hosted.values();
     assert_eq!(steps.filter(|step| step.call.session == SessionId(1)).count(), calls);
 }
+
+#[test]
+fn upgrade_is_aborted_when_the_version_is_raised_and_no_call_is_lost() {
+    let mut harness = Harness::of(hosting);
+    harness.begin_upgrade();
+    harness.call_with(1, 1, &ObjectName::default(), "work", vec![]);
+    let mut effects = Vec::new();
+    harness.machine.version_raised(harness.index + 1, &mut |effect| effects.push(effect));
+    assert!(harness.machine.pending_upgrade().is_none());
+    assert!(matches!(effects[0], Effect::UpgradeEnded(Err(UpgradeError::VersionRaised))));
+    assert!(harness.machine.hosted.values().any(|step| step.call.session == SessionId(1)));
+}

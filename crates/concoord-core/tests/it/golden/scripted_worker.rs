@@ -53,13 +53,13 @@ impl Cluster {
         }
         let Some(request) = worker.queue.pop_front() else { return };
         let event = match request {
-            WorkerAction::Apply { index, time_ms, clock_ms, mut calls } => {
+            WorkerAction::Apply { index, time_ms, clock_ms, version, mut calls } => {
                 let mut done = Vec::new();
                 while !calls.is_empty() {
                     let call = calls.remove(0);
                     if crashes(&call, node) {
                         worker.crashing_call = Some(call.number);
-                        let rest = WorkerAction::Apply { index, time_ms, clock_ms, calls };
+                        let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                         worker.queue.push_front(rest);
                         let CallId { session, sequence } = call.call;
                         let text =
@@ -88,7 +88,7 @@ impl Cluster {
             WorkerAction::Snapshot(number) => {
                 Event::Snapshot(number, Ok(counter.snapshot().into()))
             }
-            WorkerAction::Checkpoint(number) => {
+            WorkerAction::Checkpoint(number, _) => {
                 self.print(format_args!("the worker of {node} writes its state and reloads it"));
                 Event::Snapshot(number, Ok(counter.snapshot().into()))
             }
@@ -111,10 +111,10 @@ impl Cluster {
     fn change_code(&mut self, node: usize, action: CodeAction) -> Event {
         let (text, event) = match action {
             CodeAction::Load(_) => ("loads the cluster's code", Event::Restored(Ok(()))),
-            CodeAction::Prepare(migration) if version(&migration.code) == node as i64 => {
+            CodeAction::Prepare(migration, _) if version(&migration.code) == node as i64 => {
                 ("fails to migrate", Event::Prepared(migration.id, Err("KeyError".into())))
             }
-            CodeAction::Prepare(migration) => {
+            CodeAction::Prepare(migration, _) => {
                 ("migrates a copy of its objects", Event::Prepared(migration.id, Ok(())))
             }
             CodeAction::Commit(_) => ("switches to the new worker", Event::WorkerAvailable(Ok(()))),

@@ -40,7 +40,7 @@ impl World {
                     SimEvent::Input(node, incarnation, Event::Restored(Ok(()))),
                 );
             }
-            CodeAction::Prepare(migration) => {
+            CodeAction::Prepare(migration, _) => {
                 versions.next = Some(Prepared { list, has_failed: fails });
                 let result = if fails { Err("the worker died".into()) } else { Ok(()) };
                 let event = Event::Prepared(migration.id, result);

@@ -131,14 +131,14 @@ impl World {
         let Some(request) = slot.worker.requests.pop_front() else { return };
         let mut list = List(Arc::clone(&slot.list));
         let event = match request {
-            WorkerAction::Apply { index, time_ms, clock_ms, mut calls } => {
+            WorkerAction::Apply { index, time_ms, clock_ms, version, mut calls } => {
                 if calls.is_empty() {
                     return self.wake_worker(node);
                 }
                 let HostedCall { number, call, method, arguments, .. } = calls.remove(0);
                 let arguments = Arguments::decode(&arguments).unwrap();
                 if !calls.is_empty() {
-                    let rest = WorkerAction::Apply { index, time_ms, clock_ms, calls };
+                    let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                     slot.worker.requests.push_front(rest);
                 }
                 // The end of some sessions crashes the worker as well.
@@ -173,7 +173,7 @@ impl World {
             }
             WorkerAction::Snapshot(number) if has_sets => Event::SetsFound(number),
             WorkerAction::Snapshot(number) => Event::Snapshot(number, Ok(list.snapshot().into())),
-            WorkerAction::Checkpoint(number) => {
+            WorkerAction::Checkpoint(number, _) => {
                 slot.worker.iteration_order = order_after(0, &list);
                 self.record("checkpoint");
                 Event::Snapshot(number, Ok(list.snapshot().into()))

@@ -6,11 +6,34 @@ use concoord_core::protocol::{HostedCall, SKIPPED, read_message, take_frame};
 use super::requests::JOURNAL_CALLS_MAX;
 use super::*;
 
+#[test]
+fn export_is_requested_again_if_a_later_snapshot_finishes_first() {
+    let mut journal = Journal::new(Duration::MAX, Duration::MAX);
+    let mut exported = journal.export(Version::V2);
+    journal.add(WorkerAction::Snapshot(1));
+    let next = |journal: &mut Journal| journal.send(Instant::now(), &mut BytesMut::new());
+    let state = |bytes: &'static str| Ok(SavedState { bytes: bytes.into(), has_sets: false });
+    let NextMessage::SaveState(ToWorker::Export(first), _) = next(&mut journal) else { panic!() };
+    assert_eq!(next(&mut journal), NextMessage::SaveState(ToWorker::Snapshot(1), 1));
+
+    journal.receive_state(1, state("by position"));
+    let NextMessage::SaveState(ToWorker::Export(second), _) = next(&mut journal) else { panic!() };
+    journal.receive_state(first, state("late"));
+    journal.receive_state(second, state("by name"));
+    assert_eq!(exported.try_recv().unwrap().unwrap(), "by name");
+}
+
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn apply(number: u64) -> WorkerAction {
     let call = HostedCall { number, method: "add".into(), ..HostedCall::default() };
-    WorkerAction::Apply { index: number, time_ms: 0, clock_ms: 0, calls: vec![call] }
+    WorkerAction::Apply {
+        index: number,
+        time_ms: 0,
+        clock_ms: 0,
+        version: Version::V2,
+        calls: vec![call],
+    }
 }
 
 /// The requests of a journal that contains only this call, which the worker has received.
@@ -80,7 +103,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     let sets_found = journal.receive_state(2, Ok(state(true)));
     assert!(matches!(sets_found, Some(Event::SetsFound(2))));
     assert!(journal.saved_state.is_none());
-    journal.add(WorkerAction::Checkpoint(3));
+    journal.add(WorkerAction::Checkpoint(3, Version::V2));
     journal.add(apply(4));
     assert_eq!(send(&mut journal), 2);
     journal.receive(FromWorker::Checkpointed(3, Ok(())), Instant::now()).unwrap();
@@ -94,7 +117,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
 #[test]
 fn new_worker_repeats_the_checkpoint_at_the_same_index() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(WorkerAction::Checkpoint(1));
+    journal.add(WorkerAction::Checkpoint(1, Version::V2));
     send(&mut journal);
     journal.receive(FromWorker::Checkpointed(1, Ok(())), Instant::now()).unwrap();
     let lost = journal.receive_state(1, Err("the process that wrote it was killed".into()));
@@ -150,7 +173,7 @@ fn skipped_calls_are_replaced_in_whole_batches_and_when_sent_alone() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     let (index, time_ms, clock_ms) = (1, 0, 0);
     let calls = vec![call(1), call(2)];
-    journal.add(WorkerAction::Apply { index, time_ms, clock_ms, calls });
+    journal.add(WorkerAction::Apply { index, time_ms, clock_ms, version: Version::V2, calls });
     assert_eq!(next_frame(&mut journal), [step(1, "add"), step(2, "add")]);
     journal.worker_ended();
     assert_eq!(next_frame(&mut journal), [step(1, "add")]);
@@ -197,7 +220,7 @@ fn unanswered_read_is_repeated_after_another_state_was_restored() {
     send(&mut journal);
     journal.receive(done(1), Instant::now()).unwrap();
     journal.worker_ended();
-    journal.add(WorkerAction::Read { time_ms: 0, calls: vec![read] });
+    journal.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls: vec![read] });
     journal.add(WorkerAction::Restore(Bytes::from_static(b"state")));
     let mut to = BytesMut::new();
     assert!(matches!(journal.send(Instant::now(), &mut to), NextMessage::RestoreState(_)));
@@ -214,7 +237,7 @@ fn read_is_not_blamed_for_a_call_before_the_restored_state() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     let read = HostedCall { number: 2, method: "total".into(), ..HostedCall::default() };
     journal.add(apply(1));
-    journal.add(WorkerAction::Read { time_ms: 0, calls: vec![read] });
+    journal.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls: vec![read] });
     assert_eq!(send(&mut journal), 2);
     // The worker crashes because of the call.
     journal.add(WorkerAction::Restore(Bytes::from_static(b"state")));
@@ -233,7 +256,13 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     for number in [1, 3, 5, 7] {
         let calls = vec![call(number), call(number + 1)];
-        journal.add(WorkerAction::Apply { index: number, time_ms: 0, clock_ms: 0, calls });
+        journal.add(WorkerAction::Apply {
+            index: number,
+            time_ms: 0,
+            clock_ms: 0,
+            version: Version::V2,
+            calls,
+        });
     }
     assert_eq!(send(&mut journal), 4);
     // Half of the first entry is answered. The worker crashes later, without further answers.
@@ -262,7 +291,13 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
     // All suspects have run. Later calls are sent in batches again.
     for number in [9, 11] {
         let calls = vec![call(number), call(number + 1)];
-        journal.add(WorkerAction::Apply { index: number, time_ms: 0, clock_ms: 0, calls });
+        journal.add(WorkerAction::Apply {
+            index: number,
+            time_ms: 0,
+            clock_ms: 0,
+            version: Version::V2,
+            calls,
+        });
     }
     assert_eq!(send(&mut journal), 2);
 }
@@ -272,7 +307,13 @@ fn each_call_of_an_entry_has_the_whole_timeout() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     let call = |number| HostedCall { number, method: "add".into(), ..HostedCall::default() };
     let calls = vec![call(1), call(2)];
-    journal.add(WorkerAction::Apply { index: 1, time_ms: 0, clock_ms: 0, calls });
+    journal.add(WorkerAction::Apply {
+        index: 1,
+        time_ms: 0,
+        clock_ms: 0,
+        version: Version::V2,
+        calls,
+    });
     let start = Instant::now();
     journal.send(start, &mut BytesMut::new());
     journal.receive(done(1), start + MINUTE / 2).unwrap();

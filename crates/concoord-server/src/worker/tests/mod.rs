@@ -59,12 +59,18 @@ impl Hosted {
     fn apply(&mut self, methods: &[&str]) {
         let calls = self.calls(methods);
         let index = self.number;
-        self.worker.request(WorkerAction::Apply { index, time_ms: 0, clock_ms: 0, calls });
+        self.worker.request(WorkerAction::Apply {
+            index,
+            time_ms: 0,
+            clock_ms: 0,
+            version: Version::V2,
+            calls,
+        });
     }
 
     fn read(&mut self, method: &str) {
         let calls = self.calls(&[method]);
-        self.worker.request(WorkerAction::Read { time_ms: 0, calls });
+        self.worker.request(WorkerAction::Read { time_ms: 0, version: Version::V2, calls });
     }
 
     async fn event(&mut self) -> Event {
