@@ -27,8 +27,7 @@ ADDRESSES = re.compile(r'(127\.0\.0\.1|10\.0\.0\.1|concoord):140[^"?]*')
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Enter a folder with the files that the pages tell the reader to save."""
-    (tmp_path / "tencounter.py").write_text(blocks("README.md", "python")[0])
+    """Enter a folder with the file that the pages tell the reader to save."""
     (tmp_path / "booking.py").write_text(blocks("docs/guide/class.md", "python")[0])
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
@@ -44,11 +43,18 @@ def run(examples: list[str], hosted: str | list[type], file: Path, *options: str
         return subprocess.check_output([sys.executable, *options, file], text=True)
 
 
-def test_examples_of_the_readme_print_what_it_shows(folder: Path) -> None:
-    start, own_class, lock, job = blocks("README.md", "pycon")
-    run([start, lock], COUNTER, folder / "start.txt", "-m", "doctest")
-    run([job], [Schedule, RateLimiter], folder / "job.txt", "-m", "doctest")
-    run([own_class], "tencounter.TenCounter", folder / "class.txt", "-m", "doctest")
+@pytest.mark.parametrize(
+    ("page", "hosted"),
+    [
+        ("README.md", COUNTER),
+        ("crates/README.md", COUNTER),
+        ("docs/recipes/README.md", [Schedule, RateLimiter]),
+    ],
+)
+def test_examples_of_a_readme_print_what_it_shows(
+    folder: Path, page: str, hosted: str | list[type]
+) -> None:
+    run(blocks(page, "pycon"), hosted, folder / "example.txt", "-m", "doctest")
 
 
 @pytest.mark.parametrize(
