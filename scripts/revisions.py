@@ -1,6 +1,6 @@
 """Compare the speed of this checkout with that of another revision.
 
-    python scripts/revisions.py b9b70ff --rounds 10
+    python scripts/revisions.py main --rounds 10
 
 Each revision is built in release mode and measured with its own `concoord bench`, so that the
 protocol may differ. A round measures each load on one revision and then on the other. A figure is

@@ -61,8 +61,7 @@ pub const ORIGIN_TEXT_BYTES_MAX: usize = 64;
 pub const OBJECTS_MAX: usize = 1_000_000;
 
 /// Maximum number of parked calls of one session. Calls whose replies the client has not
-/// acknowledged count as well. This is ten times the greatest number that was observed in one
-/// process.
+/// acknowledged count as well.
 pub const SESSION_PARKED_MAX: usize = 100_000;
 
 /// Maximum number of watches of one session, on all objects together. When a watcher takes changes,

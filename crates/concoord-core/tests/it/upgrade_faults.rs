@@ -29,7 +29,7 @@ fn upgrades(seed: u64) -> World {
     world.hosted = true;
     world.sends_upgrades = true;
     world.no_deaths_while_cut = true;
-    // Otherwise seed 2044 kills two of four voters, which no cluster in memory survives.
+    // Otherwise two of four voters may die, which no cluster in memory survives.
     world.spares_learners = true;
     world.durable = world.random.chance(60);
     world.has_sets = world.random.chance(40);
