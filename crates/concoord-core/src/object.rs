@@ -172,14 +172,15 @@ pub trait Object: Restore + Send {
     /// Runs a method that may change the object.
     ///
     /// # Errors
-    /// The exception that the method raises. The object must then be unchanged.
+    /// The exception that the method raises, or [`BoundCall::not_implemented`] for an unknown name.
+    /// The object must then be unchanged.
     fn call(&mut self, call: &BoundCall<'_>, context: &mut Context<'_>)
     -> Result<Reply, Exception>;
 
     /// Runs a read-only method.
     ///
     /// # Errors
-    /// The exception that the method raises.
+    /// As for [`Object::call`].
     fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception>;
 
     /// Binds the arguments to the parameters of a method and runs it.
@@ -227,6 +228,11 @@ pub trait Object: Restore + Send {
 
     /// Handles a timer that [`Context::set_timer`] has set.
     fn timer_fired(&mut self, _timer: u64, _context: &mut Context<'_>) {}
+
+    /// Returns whether the class calls [`Context::notify`]. If not, a watch is refused.
+    fn sends_changes(&self) -> bool {
+        true
+    }
 
     /// Returns whether the fencing token is valid: something is still held with it.
     fn guards(&self, _token: u64) -> bool {

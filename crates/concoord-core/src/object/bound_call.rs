@@ -47,6 +47,14 @@ impl<'a> BoundCall<'a> {
         &self.method.name
     }
 
+    /// Returns the exception for a method that the interface declares, but the class lacks.
+    #[must_use]
+    pub fn not_implemented(&self) -> Exception {
+        let class = self.interface.class_name();
+        let words = format!("{class}.{}() is declared, but not implemented", self.method.name);
+        Exception::builtin("NotImplementedError", words)
+    }
+
     pub(crate) const fn is_read_only(&self) -> bool {
         self.method.read_only
     }

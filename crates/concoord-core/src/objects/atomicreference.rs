@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::stored_value::StoredValue;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -58,16 +58,19 @@ impl Object for AtomicReference {
                 }
                 Value::Bool(is_it)
             }
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 self.set(StoredValue::of(call.value(0).unwrap_or(&Value::None))?, context);
                 Value::None
             }
+            _ => return Err(call.not_implemented()),
         }))
     }
 
-    fn query(&self, _: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(self.value.value())
+    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+        match call.method() {
+            "get" => Ok(self.value.value()),
+            _ => Err(call.not_implemented()),
+        }
     }
 
     fn is_initial(&self) -> bool {

@@ -10,7 +10,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -129,8 +129,8 @@ impl Object for Barrier {
                 self.fail_waiters(context);
             }
             "abort" => self.abort(context),
-            // `__concoordinit__`
-            _ => self.initialise(call, context)?,
+            INIT => self.initialise(call, context)?,
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -141,9 +141,16 @@ impl Object for Barrier {
             "parties" => self.parties.into(),
             "n_waiting" => waiting.into(),
             "broken" => self.broken.into(),
-            _ if self.broken => Value::Str("<DBarrier broken>".into()),
-            _ => Value::Str(format!("<DBarrier waiters={waiting}/{}>", self.parties)),
+            "__str__" | "__repr__" if self.broken => Value::Str("<DBarrier broken>".into()),
+            "__str__" | "__repr__" => {
+                Value::Str(format!("<DBarrier waiters={waiting}/{}>", self.parties))
+            }
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn timed_out(&mut self, parked: CallId, context: &mut Context<'_>) -> Result<Value, Exception> {

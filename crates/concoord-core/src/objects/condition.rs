@@ -11,7 +11,7 @@ use super::wait_queue::{WaitQueue, Waiter};
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -158,8 +158,8 @@ impl Object for Condition {
                 self.check_held("notify on", context)?;
                 self.notify(u64::MAX, context);
             }
-            // `__concoordinit__`
-            _ => self.initialise(call, context)?,
+            INIT => self.initialise(call, context)?,
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -170,8 +170,15 @@ impl Object for Condition {
         Ok(match call.method() {
             "locked" => holder.is_some().into(),
             "gettoken" => holder.map_or(Value::None, |holder| holder.token.into()),
-            _ => Value::Str(format!("<DCondition {state} waiting={}>", self.sleeping.len())),
+            "__str__" | "__repr__" => {
+                Value::Str(format!("<DCondition {state} waiting={}>", self.sleeping.len()))
+            }
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn cancelled(&mut self, parked: CallId, context: &mut Context<'_>) {

@@ -9,7 +9,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -88,21 +88,22 @@ impl Object for CountDownLatch {
                 }
                 is_free.into()
             }
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 let count = count(call.small_int(0)?)?;
                 self.answer_all(false, context);
                 self.start = count;
                 self.change(count, context);
                 Value::None
             }
+            _ => return Err(call.not_implemented()),
         }))
     }
 
     fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
         Ok(match call.method() {
             "getcount" => self.count.into(),
-            _ => Value::Str(format!("<DCountDownLatch count={}>", self.count)),
+            "__str__" | "__repr__" => Value::Str(format!("<DCountDownLatch count={}>", self.count)),
+            _ => return Err(call.not_implemented()),
         })
     }
 

@@ -7,7 +7,7 @@ use num_bigint::BigInt;
 use super::interface_of;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply, Restore};
+use crate::object::{Context, INIT, Interface, Object, Reply, Restore};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -72,7 +72,7 @@ impl Object for Counter {
     ) -> Result<Reply, Exception> {
         let before = Value::from(&self.value);
         match call.method() {
-            "__concoordinit__" => self.value = call.int(0)?.unwrap_or_default(),
+            INIT => self.value = call.int(0)?.unwrap_or_default(),
             "set" | "get_and_set" => self.value = int(call, 0)?,
             "decrement" | "decrement_and_get" | "get_and_decrement" => self.value -= int(call, 0)?,
             "compare_and_set" => {
@@ -83,7 +83,9 @@ impl Object for Counter {
                 }
                 self.value = new;
             }
-            _ => self.value += int(call, 0)?,
+            "increment" | "increment_and_get" | "get_and_increment" | "add_and_get"
+            | "get_and_add" => self.value += int(call, 0)?,
+            _ => return Err(call.not_implemented()),
         }
         let after = Value::from(&self.value);
         if after != before {
@@ -99,8 +101,10 @@ impl Object for Counter {
     }
 
     fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
-        if call.method() != "__str__" {
-            return Ok(Value::from(&self.value));
+        match call.method() {
+            "get" | "getvalue" => return Ok(Value::from(&self.value)),
+            "__str__" => {}
+            _ => return Err(call.not_implemented()),
         }
         // A decimal digit has more than 3 bits.
         if self.value.bits() > DIGITS_MAX * 10 / 3 {

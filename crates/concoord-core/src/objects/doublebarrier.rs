@@ -11,7 +11,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -142,8 +142,8 @@ impl Object for DoubleBarrier {
         match call.method() {
             "enter" => return self.enter(WaitTimeout::of_wait(call, 0)?, context),
             "leave" => return self.leave(WaitTimeout::of_wait(call, 0)?, context),
-            // `__concoordinit__`
-            _ => self.initialise(call, context)?,
+            INIT => self.initialise(call, context)?,
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -155,11 +155,16 @@ impl Object for DoubleBarrier {
             "parties" => self.parties.into(),
             "n_within" => within.into(),
             "n_waiting" => waiting.into(),
-            _ => Value::Str(format!(
+            "__str__" | "__repr__" => Value::Str(format!(
                 "<DDoubleBarrier within={within} waiters={waiting}/{}>",
                 self.parties
             )),
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {

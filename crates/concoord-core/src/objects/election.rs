@@ -10,7 +10,7 @@ use super::wait_queue::{WaitQueue, Waiter};
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -130,8 +130,7 @@ impl Object for Election {
                 }
                 self.pass_on(context);
             }
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 if let Some(session) = self.remove_leader(context) {
                     context.free(session);
                 }
@@ -139,6 +138,7 @@ impl Object for Election {
                     context.answer(call, Ok(false.into()));
                 }
             }
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -151,11 +151,12 @@ impl Object for Election {
             "candidates" => {
                 Value::List(self.candidates.iter().map(|waiter| waiter.request.value()).collect())
             }
-            _ => {
+            "__str__" | "__repr__" => {
                 let epoch = leader.map_or_else(|| "None".into(), |leader| leader.epoch.to_string());
                 let waiting = self.candidates.len();
                 Value::Str(format!("<DElection epoch={epoch} candidates={waiting}>"))
             }
+            _ => return Err(call.not_implemented()),
         })
     }
 

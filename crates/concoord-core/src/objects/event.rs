@@ -9,7 +9,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -66,11 +66,11 @@ impl Object for EventObject {
                 self.answer_all(true, context);
             }
             "clear" => self.change(false, context),
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 self.change(false, context);
                 self.answer_all(false, context);
             }
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -78,7 +78,10 @@ impl Object for EventObject {
     fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
         Ok(match call.method() {
             "is_set" => self.is_set.into(),
-            _ => Value::Str(format!("<DEvent {}>", if self.is_set { "set" } else { "unset" })),
+            "__str__" | "__repr__" => {
+                Value::Str(format!("<DEvent {}>", if self.is_set { "set" } else { "unset" }))
+            }
+            _ => return Err(call.not_implemented()),
         })
     }
 

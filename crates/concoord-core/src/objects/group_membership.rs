@@ -11,7 +11,7 @@ use super::stored_value::{Key, key_error};
 use super::table::Table;
 use crate::call::SessionId;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -80,14 +80,14 @@ impl Object for MembershipObject {
                 }
                 Value::None
             }
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 for member in self.members.keys() {
                     notify("leave", &member, context);
                 }
                 self.members.clear(context);
                 Value::None
             }
+            _ => return Err(call.not_implemented()),
         };
         Ok(Reply::Value(returned))
     }
@@ -101,7 +101,8 @@ impl Object for MembershipObject {
             }
             "__contains__" => self.members.get(&Key::of(call.required(0))?).is_some().into(),
             "__str__" => Value::Str(repr(&Value::List(self.members.keys().collect()))),
-            _ => self.members.len().into(),
+            "get_size" | "__len__" => self.members.len().into(),
+            _ => return Err(call.not_implemented()),
         })
     }
 

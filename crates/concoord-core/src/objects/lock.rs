@@ -12,7 +12,7 @@ use super::mutex::Mutex;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -84,8 +84,8 @@ impl Object for Lock {
             }
             "release" if self.is_reentrant => self.mutex.release(context)?,
             "release" => self.release(context)?,
-            // `__concoordinit__`
-            _ => self.mutex.reset(context),
+            INIT => self.mutex.reset(context),
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -95,9 +95,16 @@ impl Object for Lock {
         let state = if levels == 0 { "unlocked" } else { "locked" };
         Ok(match call.method() {
             "locked" => Value::Bool(levels > 0),
-            _ if self.is_reentrant => Value::Str(format!("<DRLock {state} count={levels}>")),
-            _ => Value::Str(format!("<DLock {state}>")),
+            "__str__" | "__repr__" if self.is_reentrant => {
+                Value::Str(format!("<DRLock {state} count={levels}>"))
+            }
+            "__str__" | "__repr__" => Value::Str(format!("<DLock {state}>")),
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {

@@ -10,7 +10,7 @@ use super::queue::{empty, wait_timeout_ms};
 use super::stored_value::StoredValue;
 use crate::call::{CallId, SessionId};
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -189,11 +189,11 @@ impl Object for LockingQueue {
                 }
                 Value::Bool(is_leased)
             }
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 self.reset(context);
                 Value::None
             }
+            _ => return Err(call.not_implemented()),
         }))
     }
 
@@ -203,7 +203,8 @@ impl Object for LockingQueue {
             "qsize" => self.free.len().into(),
             "empty" => Value::Bool(self.free.is_empty()),
             "leases" => self.leased.len().into(),
-            _ => (self.free.len() + self.leased.len()).into(),
+            "__len__" => (self.free.len() + self.leased.len()).into(),
+            _ => return Err(call.not_implemented()),
         })
     }
 

@@ -9,7 +9,7 @@ use super::interface_of;
 use super::repr::repr;
 use super::stored_value::StoredValue;
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -88,12 +88,12 @@ impl Object for LogObject {
                 self.append(entry, context).into()
             }
             "trim" => self.trim(number(call, 0)?, context).into(),
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 *self = Self::default();
                 context.notify(Value::Tuple(vec!["trim".into(), Value::Int(0)]));
                 Value::None
             }
+            _ => return Err(call.not_implemented()),
         };
         Ok(Reply::Value(returned))
     }
@@ -106,7 +106,8 @@ impl Object for LogObject {
             "__str__" => Value::Str(repr(&Value::List(
                 self.entries.iter().map(StoredValue::value).collect(),
             ))),
-            _ => self.entries.len().into(),
+            "__len__" => self.entries.len().into(),
+            _ => return Err(call.not_implemented()),
         })
     }
 

@@ -11,7 +11,7 @@ use super::stored_value::{Key, StoredValue, key_error};
 use super::table::Table;
 use crate::call::SessionId;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -156,7 +156,8 @@ impl Map {
             ("pop", None) => {
                 return call.value(1).cloned().ok_or_else(|| key_error(call.required(0)));
             }
-            _ => or_none(self.remove(&key, context)),
+            ("pop" | "remove", _) => or_none(self.remove(&key, context)),
+            _ => return Err(call.not_implemented()),
         })
     }
 }
@@ -206,10 +207,10 @@ impl Object for Map {
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
         match call.method() {
-            "update" | "__concoordinit__" => {
+            "update" | INIT => {
                 // Check all items before anything changes.
                 let items = items(call)?;
-                if call.method() == "__concoordinit__" {
+                if call.method() == INIT {
                     self.clear(context);
                 }
                 for item in items {
@@ -217,7 +218,9 @@ impl Object for Map {
                 }
             }
             "clear" => self.clear(context),
-            _ => return self.change(call, context).map(Reply::Value),
+            "put" | "put_if_absent" | "setdefault" | "replace" | "compare_and_set" | "pop"
+            | "remove" => return self.change(call, context).map(Reply::Value),
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -238,7 +241,8 @@ impl Object for Map {
             }
             "page" => self.page(call)?,
             "__str__" => Value::Str(repr(&Value::Map(self.all().collect()))),
-            _ => self.entries.len().into(),
+            "size" | "__len__" => self.entries.len().into(),
+            _ => return Err(call.not_implemented()),
         })
     }
 

@@ -10,7 +10,7 @@ use super::interface_of;
 use super::stored_value::StoredValue;
 use crate::call::CallId;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Interface, Object, PUT_BACK, Reply};
+use crate::object::{Context, INIT, Interface, Object, PUT_BACK, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -300,14 +300,14 @@ impl<S: ItemStore> Object for Queue<S> {
                 return Ok(Reply::Parked { until: None });
             }
             "join" => {}
-            // `__concoordinit__`
-            _ => {
+            INIT => {
                 self.maxsize = call.small_int(0)?.unwrap_or(0);
                 self.items = S::default();
                 self.unfinished = 0;
                 self.serve(context);
                 self.end_joins(context);
             }
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -316,7 +316,8 @@ impl<S: ItemStore> Object for Queue<S> {
         Ok(match call.method() {
             "empty" => Value::Bool(self.items.len() == 0),
             "full" => Value::Bool(self.is_full()),
-            _ => Value::from(self.items.len()),
+            "qsize" | "__len__" => Value::from(self.items.len()),
+            _ => return Err(call.not_implemented()),
         })
     }
 

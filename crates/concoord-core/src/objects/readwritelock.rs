@@ -10,7 +10,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -138,8 +138,8 @@ impl Object for ReadWriteLock {
             "release_read" => self.release(Mode::Read, context)?,
             "release_write" => self.release(Mode::Write, context)?,
             "downgrade" => return Ok(Reply::Value(self.downgrade(context)?.into())),
-            // `__concoordinit__`
-            _ => self.reset(context),
+            INIT => self.reset(context),
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -150,11 +150,16 @@ impl Object for ReadWriteLock {
         Ok(match call.method() {
             "readers" => readers.into(),
             "locked" => locked.into(),
-            _ => Value::Str(format!(
+            "__str__" | "__repr__" => Value::Str(format!(
                 "<DReadWriteLock {} readers={readers}>",
                 if locked { "locked" } else { "unlocked" }
             )),
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn cancelled(&mut self, parked: CallId, context: &mut Context<'_>) {

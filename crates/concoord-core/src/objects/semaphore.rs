@@ -11,7 +11,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -189,8 +189,8 @@ impl Object for Semaphore {
         match call.method() {
             "acquire" => return Ok(self.acquire(WaitTimeout::of_semaphore(call)?, context)),
             "release" => self.release(call.small_int(0)?.unwrap_or(1), context)?,
-            // `__concoordinit__`
-            _ => self.initialise(call, context)?,
+            INIT => self.initialise(call, context)?,
+            _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
@@ -199,8 +199,15 @@ impl Object for Semaphore {
         let bounded = if self.is_bounded { "Bounded" } else { "" };
         Ok(match call.method() {
             "getvalue" => self.value.into(),
-            _ => Value::Str(format!("<D{bounded}Semaphore count={}>", self.value)),
+            "__str__" | "__repr__" => {
+                Value::Str(format!("<D{bounded}Semaphore count={}>", self.value))
+            }
+            _ => return Err(call.not_implemented()),
         })
+    }
+
+    fn sends_changes(&self) -> bool {
+        false
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
