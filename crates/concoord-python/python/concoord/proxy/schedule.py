@@ -13,6 +13,7 @@ import time
 import zoneinfo
 from typing import TYPE_CHECKING, Any, NoReturn, overload
 
+from concoord import _cron
 from concoord._later import Call, hub
 from concoord._proxy import Proxy
 from concoord.exception import (
@@ -77,7 +78,8 @@ class Schedule(Proxy):
 
         - `every`: an interval, as seconds or a `timedelta`. The due times are its multiples since
           1970, so `every=3600` is due at each full hour of UTC.
-        - `cron`: an expression such as `"30 3 * * MON-FRI"`. It needs the package `cronsim`.
+        - `cron`: an expression such as `"30 3 * * MON-FRI"` or `"@daily"`. With six fields, the
+          first is the second. It needs the package `cronsim`.
         - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
         - `catch_up`: whether each missed due time gets a run. If False, only the oldest one does.
 
@@ -282,6 +284,8 @@ class _Rule:
         if seconds is not None and not 0.001 <= seconds <= 1e9:
             message = f"every must be between 0.001 and 1e9 seconds, not {seconds!r}"
             raise ValueError(message)
+        # Store the fields of a nickname, since proxies of release 2.0 know no nicknames.
+        cron = None if cron is None else _cron.expand(str(cron))
         rule = cls(None if seconds is None else round(seconds * 1000), cron, timezone, catch_up)
         # Report an invalid expression or time zone before connecting.
         rule.after(time.time_ns() // 1_000_000)
@@ -292,20 +296,7 @@ class _Rule:
         start = self.to_datetime(time_ms)
         if self.every_ms is not None:
             return (time_ms // self.every_ms + 1) * self.every_ms
-        try:
-            import cronsim
-        except ImportError as error:
-            message = "a cron expression needs the package cronsim: pip install cronsim"
-            raise ImportError(message) from error
-        try:
-            # In the hour that repeats when summer time ends, the first result may be too early.
-            times = (
-                round(due.timestamp() * 1000) for due in cronsim.CronSim(str(self.cron), start)
-            )
-            return next(due_ms for due_ms in times if due_ms > time_ms)
-        except (cronsim.CronSimError, StopIteration) as error:
-            message = f"invalid cron expression {self.cron!r}: {str(error) or 'it is never due'}"
-            raise ValueError(message) from None
+        return _cron.next_due(str(self.cron), start) * 1000
 
     def to_datetime(self, time_ms: int) -> datetime.datetime:
         if self.timezone == "UTC":
