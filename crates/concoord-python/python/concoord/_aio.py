@@ -9,6 +9,7 @@ import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from concoord._concoord import Client, LoopCalls
+from concoord._ownership import Ownership, closed_client, earlier_token, has_to_release, held_token
 from concoord._proxy import DESCRIBE, SESSION_ENDED, WATCH, check_arguments, described, parties
 from concoord._session import Session
 from concoord.exception import (
@@ -134,7 +135,7 @@ async def _changes(
 class Proxy:
     """A proxy of a replicated object. `await` each of its methods."""
 
-    __slots__ = ("__weakref__", "_client", "_starting_watch")
+    __slots__ = ("__weakref__", "_client", "_ownership", "_starting_watch")
 
     _class: ClassVar[str] = ""
 
@@ -148,7 +149,7 @@ class Proxy:
     ) -> None:
         """Store the addresses of the replicas. The first call connects to them.
 
-        `session` is a `Session`, or another proxy of this module whose session this one shares.
+        `session` is a `Session`, or another proxy of this module whose session this one borrows.
         Further arguments are those of the object's class, as in `Semaphore(address, value=2)`. The
         first call creates the object with them if it does not exist. If it exists with another
         limit, the call raises `LimitError`.
@@ -156,12 +157,21 @@ class Proxy:
         check_arguments(type(self), arguments)
         if session is None:
             self._client = Client.lazy(bootstrap, timeout, type(self), name)
+            self._ownership = Ownership.OWNED
         else:
-            self._client = session._client.object(type(self), name)  # noqa: SLF001 - of this module
+            self._borrow_session(session._client.object(type(self), name))  # noqa: SLF001 - of this module
         if arguments:
             self._client = self._client.created_with(arguments)
         # The latest watch, unless it is known to have begun.
         self._starting_watch: asyncio.Task[int] | None = None
+
+    def _borrow_session(self, client: Client) -> None:
+        self._client = client
+        self._ownership = Ownership.BORROWED
+
+    async def _return_session(self) -> None:
+        """Close a borrower. Subclasses also give up what it holds."""
+        self._client = closed_client(type(self), self._client)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         if self._starting_watch is not None:
@@ -184,7 +194,7 @@ class Proxy:
     def guarded_by(self, holder: Holder) -> Self:
         """Return a proxy whose calls run only while this task still holds `holder`."""
         proxy = type(self).__new__(type(self))
-        proxy._client = self._client.guarded(holder._client, holder.token)  # noqa: SLF001 - of this module
+        proxy._borrow_session(self._client.guarded(holder._client, holder.token))  # noqa: SLF001 - of this module
         proxy._starting_watch = None  # noqa: SLF001 - as above
         return proxy
 
@@ -230,15 +240,19 @@ class Proxy:
             return []
 
     async def close(self) -> None:
-        """End the session. The cluster releases its locks."""
-        await asyncio.get_running_loop().run_in_executor(None, self._client.close)
+        """Close the proxy, as `concoord.Proxy.close` does. A borrowed session stays open."""
+        if self._ownership is Ownership.BORROWED:
+            self._ownership = Ownership.RETURNED
+            await self._return_session()
+        elif self._ownership is Ownership.OWNED:
+            await asyncio.get_running_loop().run_in_executor(None, self._client.close)
 
     async def __aenter__(self) -> Any:
         """Return the proxy. The end of the `async with` block closes it."""
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """End the session. The cluster releases its locks."""
+        """Close the proxy."""
         await self.close()
 
     def __bool__(self) -> bool:
@@ -264,9 +278,35 @@ class Holder(Proxy):
     block. If a condition's `wait` is cancelled, the task no longer holds the lock.
     """
 
-    __slots__ = ()
+    __slots__ = ("_borrowed", "_earlier_token")
 
     _release_methods: ClassVar[dict[str, str]] = {}
+
+    def _borrow_session(self, client: Client) -> None:
+        super()._borrow_session(client)
+        # Without a running event loop, there is no task that holds anything.
+        self._earlier_token = 0
+        with contextlib.suppress(RuntimeError):
+            self._earlier_token = earlier_token(self._own)
+
+    async def _return_session(self) -> None:
+        own, self._borrowed = self._own, self._client
+        del self._client
+        # The cluster also applies a release that gets no reply in time.
+        with contextlib.suppress(ConcoordError):
+            while held_token(own) > self._earlier_token:
+                await call(self._borrowed, own.release_method(), (), {})
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Return the client of a closed borrower. It is open for tasks that must release."""
+            if name != "_client":
+                return object.__getattribute__(self, name)
+            with contextlib.suppress(RuntimeError):
+                if has_to_release(self._borrowed.called_by(_caller())):
+                    return self._borrowed
+            return closed_client(type(self), self._borrowed)
 
     async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         result = await call(self._client, method, args, kwargs)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import Gather
 from concoord._green import wait_for, wait_readable
+from concoord._ownership import closed_client
 from concoord._proxy import Proxy
 
 if TYPE_CHECKING:
@@ -119,7 +120,8 @@ class Batch:
         """Send the calls, and wait for their results. Drop the calls if the block raised."""
         batching = _batching(self._proxy)
         if self._outer is None:
-            del batching.batches[threading.get_ident()]
+            # Closing a borrower replaces its `Batching`.
+            batching.batches.pop(threading.get_ident(), None)
         else:
             batching.batches[threading.get_ident()] = self._outer
         if kind is not None or not self._calls:
@@ -169,12 +171,16 @@ class FutureProxy(Proxy):
         super()._use(client)
         self._unfinished: set[Future[Any]] = set()
 
+    def _return_session(self) -> None:
+        # Keep the futures: those of calls that were not sent must get `ClosedError`.
+        self._client = closed_client(type(self), self._client)
+
     def _remember(self, future: Future[Any]) -> None:
         self._unfinished.add(future)
         future.add_done_callback(self._unfinished.discard)
 
     def __exit__(self, kind: object = None, *_: object) -> None:
-        """Wait for all calls unless the block raised, and end the session."""
+        """Wait for all calls unless the block raised, and close the proxy."""
         if kind is None:
             for future in list(self._unfinished):
                 future.exception()

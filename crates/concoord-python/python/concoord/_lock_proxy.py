@@ -6,12 +6,15 @@ The Rust client records what each thread, greenlet and task holds
 
 from __future__ import annotations
 
+import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from concoord._concoord import NativeMethod
+from concoord._ownership import closed_client, earlier_token, has_to_release, held_token
 from concoord._proxy import Proxy
 from concoord._session import LostEvent, Session
+from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +41,7 @@ class Holder(Proxy):
     caller then gets `LockLost` at its next call and at the end of its `with` block.
     """
 
-    __slots__ = ("_on_lost",)
+    __slots__ = ("_borrowed", "_earlier_token", "_on_lost")
 
     _release_methods: ClassVar[dict[str, str]] = {}
 
@@ -59,6 +62,29 @@ class Holder(Proxy):
         self._on_lost = on_lost
         if on_lost is not None:
             self._client.on_lost(_lost_callback(weakref.ref(self)))
+
+    def _borrow_session(self, client: Client) -> None:
+        super()._borrow_session(client)
+        self._earlier_token = earlier_token(client)
+
+    def _return_session(self) -> None:
+        client = self._borrowed = self._client
+        del self._client, self._call
+        # The cluster also applies a release that gets no reply in time.
+        with contextlib.suppress(ConcoordError):
+            while held_token(client) > self._earlier_token:
+                client.release()
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Return the client of a closed borrower. It is open for threads that must release."""
+            if name not in ("_call", "_client"):
+                return object.__getattribute__(self, name)
+            client = self._borrowed
+            if not has_to_release(client):
+                client = closed_client(type(self), client)
+            return client if name == "_client" else client.call
 
     @property
     def token(self) -> int:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
 
 from concoord._concoord import Client
 from concoord._interface import CREATE, INIT, interface_of, parse_interface
+from concoord._ownership import Ownership, closed_client
 from concoord._session import Session
 from concoord._source import Style, class_name, class_source
 from concoord.exception import (
@@ -61,7 +62,7 @@ class Proxy:
     `str()` on the object.
     """
 
-    __slots__ = ("__weakref__", "_call", "_client")
+    __slots__ = ("__weakref__", "_call", "_client", "_ownership")
 
     _class: ClassVar[str] = ""
 
@@ -84,7 +85,7 @@ class Proxy:
         A call that gets no reply within `timeout` seconds raises `CallTimeoutError`. A call that
         waits for other clients, such as `acquire`, may take longer. `name` is the name of the
         object. The first call creates the object. With `session` instead of `bootstrap`, the proxy
-        shares the session of another proxy or a `Session`. The locks of both are then lost
+        borrows the session of another proxy or a `Session`. The locks of both are then lost
         together.
 
         Further arguments are those of the object's class, as in `Semaphore(bootstrap, name="jobs",
@@ -93,16 +94,31 @@ class Proxy:
         """
         check_arguments(type(self), arguments)
         if session is None:
-            self._use(Client(bootstrap, timeout, type(self), name))
+            self._own_session(self._new_client(bootstrap, timeout, name))
         elif bootstrap:
             message = "give either bootstrap or session: a session is already connected"
             raise ValueError(message)
         else:
-            self._use(session._client.object(type(self), name))  # noqa: SLF001
+            self._borrow_session(session._client.object(type(self), name))  # noqa: SLF001
         if arguments:
             self._use(self._client.created_with(arguments))
             # Create the object now, so that another limit raises `LimitError` here.
             self._client.call(CREATE, **arguments)
+
+    def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
+        return Client(bootstrap, timeout, type(self), name)
+
+    def _own_session(self, client: Client) -> None:
+        self._ownership = Ownership.OWNED
+        self._use(client)
+
+    def _borrow_session(self, client: Client) -> None:
+        self._ownership = Ownership.BORROWED
+        self._use(client)
+
+    def _return_session(self) -> None:
+        """Close a borrower. Subclasses also give up what it holds."""
+        self._use(closed_client(type(self), self._client))
 
     def _use(self, client: Client) -> None:
         self._client = client
@@ -119,13 +135,13 @@ class Proxy:
 
         This thread must hold `holder` now. Once `holder` is released or lost, the calls raise
         `FenceError`. The replicas check this when they run a call, so a delayed call can't take
-        effect.
+        effect. The new proxy borrows the session of this one.
         """
         from concoord._lock_proxy import client_and_token
 
         client, token = client_and_token(holder)
         guarded = type(self).__new__(type(self))
-        guarded._use(self._client.guarded(client, token))  # noqa: SLF001
+        guarded._borrow_session(self._client.guarded(client, token))  # noqa: SLF001
         return guarded
 
     def watch(self) -> Iterator[Any]:
@@ -178,19 +194,29 @@ class Proxy:
             return []
 
     def close(self) -> None:
-        """End the session. The cluster releases its locks at once.
+        """Close the proxy. Its later calls raise `ClosedError`.
+
+        If the proxy has connected by itself, this ends its session, also for proxies that borrow
+        it. The cluster releases all locks of the session at once.
+
+        A borrowed session stays open, and calls that are under way continue. The proxy of a lock
+        releases what this thread has acquired since the proxy was created.
 
         If the object's class has its own method `close`, use `concoord.close(proxy)` instead.
         """
-        self._client.close()
+        if self._ownership is Ownership.BORROWED:
+            self._ownership = Ownership.RETURNED
+            self._return_session()
+        elif self._ownership is Ownership.OWNED:
+            self._client.close()
 
     def __enter__(self) -> Self:
         """Return the proxy. The end of the `with` block closes it."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End the session."""
-        self._client.close()
+        """Close the proxy."""
+        Proxy.close(self)
 
     def __repr__(self) -> str:
         """Return the class, the name of the object and the replicas."""
@@ -267,7 +293,7 @@ class ProxyType(Protocol[T_co]):
 def proxy_for(cls: type[T]) -> ProxyType[T]:
     """Create a proxy class with the methods, signatures, docstrings and types of `cls`.
 
-    Use the proxy like an object of the class. `with` and `concoord.close` end its session.
+    Use the proxy like an object of the class. `with` and `concoord.close` close it.
     """
     if not isinstance(cls, type):
         message = f"proxy_for takes a class, not {cls!r}"
@@ -291,12 +317,12 @@ def connect(bootstrap: str, timeout: float = 60) -> Any:
         client.close()
         raise
     proxy = cls.__new__(cls)
-    proxy._use(client)  # noqa: SLF001 - it connected before its class was known
+    proxy._own_session(client)  # noqa: SLF001 - it connected before its class was known
     return proxy
 
 
 def close(proxy: object) -> None:
-    """End the session of a proxy, even if its object has its own method `close`."""
+    """Close a proxy, even if its object has its own method `close`."""
     Proxy.close(_checked(proxy))
 
 

@@ -39,6 +39,9 @@ def _class_from(interface: Interface, base: type) -> Any:
     for name in ("__bool__", "__contains__", "__len__"):
         if name in vars(proxy):
             delattr(proxy, name)
+    if "close" in vars(proxy):
+        # The end of `async with` closes the proxy, and does not call the object.
+        proxy.__aexit__ = lambda self, *_: Proxy.close(self)
     return proxy
 
 

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import datetime
+import functools
 import inspect
 import logging
 import os
 import secrets
 import time
 import zoneinfo
+from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from concoord import _cron
 from concoord._later import Call, hub
+from concoord._ownership import Ownership
 from concoord._proxy import Proxy
 from concoord.exception import (
     CallTimeoutError,
@@ -28,7 +30,6 @@ from concoord.object.schedule import check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from concurrent.futures import Future
 
     from typing_extensions import Self
 
@@ -39,6 +40,9 @@ __all__ = ["Run", "Schedule"]
 
 _RECONNECT_SECONDS = 1
 """How long `run_forever` waits after it has lost contact with the cluster."""
+
+_CLOSE_SECONDS = 5
+"""How long closing waits until the cluster has taken back the runs of a borrowed session."""
 
 _NO_REPLY = CallTimeoutError, UnreachableError
 _NOT_AWAITED = "run_forever does not await its job: pass `lambda run: asyncio.run(job(run))`"
@@ -58,7 +62,7 @@ class Schedule(Proxy):
     The replicas must host the class: `-o concoord.object.schedule.Schedule`.
     """
 
-    __slots__ = ()
+    __slots__ = ("_open_requests",)
 
     _class = "concoord.object.schedule.Schedule"
 
@@ -88,6 +92,8 @@ class Schedule(Proxy):
         """
         rule = _Rule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
+        # The process of each `take` that waits, or whose run has not ended, by its request id.
+        self._open_requests: dict[int, int] = {}
         # Repeat if a later due time of the old rule was assigned between the two calls.
         while rule and not self._call("define", vars(rule), rule.after(self._call("now"))):
             pass
@@ -101,14 +107,24 @@ class Schedule(Proxy):
 
         Waiting callers get due times in turn.
         """
-        request_id = secrets.randbits(63)
+        request_id, client = secrets.randbits(63), self._client
         try:
+            self._open_requests[request_id] = os.getpid()
             reply = self._call("take", request_id, timeout)
-            return None if reply is None else Run(self, reply)
+            if reply is not None and self._ownership is not Ownership.RETURNED:
+                return Run(self, reply, request_id)
         except BaseException:
             # The cluster may have assigned the run, and the caller does not get it.
-            _send_in_background(self._client, "cancel", request_id)
+            _send_in_background(client, "cancel", request_id)
+            self._open_requests.pop(request_id, None)
             raise
+        if reply is None:
+            del self._open_requests[request_id]
+        if self._ownership is Ownership.RETURNED:
+            # `_return_session` cancels the request if it is still open.
+            message = "the proxy is closed"
+            raise ClosedError(message)
+        return None
 
     def run_forever(
         self, job: Callable[[Run], object], *, max_failures: int = 3, retry_delay: float = 10
@@ -148,6 +164,14 @@ class Schedule(Proxy):
         message = "a Schedule can't be guarded: fence the writes of the job with run.token"
         raise TypeError(message)
 
+    def _return_session(self) -> None:
+        """Stop the waiting calls and give up the runs, as the end of the session would."""
+        client = self._client
+        super()._return_session()
+        # A forked child must not end the requests of its parent.
+        own = [id_ for id_, process in self._open_requests.copy().items() if process == os.getpid()]
+        wait([_send_in_background(client, "cancel", id_) for id_ in own], _CLOSE_SECONDS)
+
 
 class Run:
     """One attempt at a due time.
@@ -165,7 +189,7 @@ class Run:
     failures: int
     """How many of the earlier attempts were released, for example after an exception."""
 
-    def __init__(self, schedule: Schedule, reply: dict[str, Any]) -> None:
+    def __init__(self, schedule: Schedule, reply: dict[str, Any], request_id: int = -1) -> None:
         """Decode the reply of the replicas. Programs get runs from `Schedule.take`."""
         rule = _Rule(**reply["rule"])
         self.due = rule.to_datetime(reply["due_ms"])
@@ -174,6 +198,7 @@ class Run:
         self.failures = reply["failures"]
         self._next_due_ms = rule.after(reply["due_ms" if rule.catch_up else "now_ms"])
         self._client = schedule._client  # noqa: SLF001 - of this module
+        self._forget = functools.partial(schedule._open_requests.pop, request_id, None)  # noqa: SLF001 - as above
         self._process = os.getpid()
         self._has_ended = False
 
@@ -195,6 +220,7 @@ class Run:
         if self._has_ended or self._process != os.getpid():
             return
         self._has_ended = True
+        self._forget()
         try:
             is_valid = self._client.call(method, self.token, argument)
         except SessionExpiredError as error:
@@ -217,6 +243,7 @@ class Run:
             self.complete()
         elif not self._has_ended and self._process == os.getpid():
             _send_in_background(self._client, "release", self.token)
+            self._forget()
 
     def __repr__(self) -> str:
         """Return the name of the schedule, the due time and the attempt."""
@@ -239,19 +266,25 @@ def _attempt(job: Callable[[Run], object], run: Run, retry_delay: float | None) 
             raise TypeError(_NOT_AWAITED)
 
 
-def _send_in_background(client: Client, method: str, *args: Any) -> None:
+def _send_in_background(client: Client, method: str, *args: Any) -> Future[Any]:
     """Repeat a call until the cluster answers it. The caller does not wait, so Ctrl-C works.
 
-    Without the repetition, a session that survives an outage would hold its run for ever.
+    Without the repetition, a session that survives an outage would hold its run for ever. Return
+    the future of the first attempt.
     """
 
     def repeat(future: Future[Any]) -> None:
         if isinstance(future.exception(), _NO_REPLY):
             _send_in_background(client, method, *args)
 
-    with contextlib.suppress(ConcoordError):
+    try:
         (future,) = hub().start(client, [Call(method, args, {})])
+    except ConcoordError as error:
+        future = Future()
+        future.set_exception(error)
+    else:
         future.add_done_callback(repeat)
+    return future
 
 
 @dataclasses.dataclass
