@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import pickle
+import re
+import shlex
+import shutil
 import signal
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from dev import until
+from dev import CONCOORD, until
 from frames import WorkerProcess
 
 from concoord.aio import ratelimiter as aio
-from concoord.exception import ConcoordError, RateLimitedError
+from concoord.exception import ConcoordError, NoSuchMethodError, RateLimitedError
 from concoord.object.ratelimiter import SWEEP_SECONDS
 from concoord.proxy.ratelimiter import FRESH_SECONDS, RateLimiter
 from concoord.testing import Cluster
@@ -131,6 +136,140 @@ def test_timeout_ends_a_longer_wait_unless_its_turn_is_due_too(cluster, connect,
         else:
             cluster.advance(hours=0.7)
             assert round(second.exception(20).retry_after / HOUR, 1) == 0.3
+
+
+def test_used_units_count_as_units_under_a_higher_limit(connect):
+    free, paid = connect(rate=100, per=30 * 24 * HOUR, burst=100), connect(rate=2, burst=100)
+    free.acquire("ann", cost=50)
+    assert paid.remaining("ann") == 50
+    assert (hours_to_wait(paid, "ann", cost=50), hours_to_wait(paid, "ann", cost=4)) == (0, 2)
+
+
+def test_refund_gives_back_units_up_to_the_burst(connect):
+    tokens = connect(burst=8000)
+    for served in range(1, 21):
+        tokens.acquire(cost=4000, timeout=0)
+        tokens.refund(cost=3800)
+        assert tokens.remaining() == 8000 - 200 * served
+    for key, cost in ("", 0), ("", 8000), ("idle", 1):
+        tokens.refund(key, cost=cost)
+    assert (tokens.remaining(), tokens.remaining("idle")) == (8000, 8000)
+    assert tokens.text() == "1 keys, 0 waiting"
+
+
+def test_remaining_grows_with_time_and_reset_concerns_one_key(cluster, connect):
+    limiter = connect(burst=5)
+    for key in "ann", "bob":
+        limiter.acquire(key, cost=5)
+    cluster.advance(hours=2.5)
+    limiter.reset("ann")
+    assert (limiter.remaining("ann"), limiter.remaining("bob")) == (5, 2)
+
+
+@pytest.mark.parametrize("method", ["refund", "reset"])
+def test_units_that_come_back_go_to_a_waiter(connect, method):
+    limiter = connect(burst=2)
+    limiter.acquire()
+    with ThreadPoolExecutor() as threads:
+        waiter = threads.submit(limiter.acquire, cost=2)
+        until(lambda: limiter.remaining() == 0)
+        getattr(limiter, method)()
+        waiter.result(20)
+    assert hours_to_wait(limiter) == 1
+
+
+def test_tasks_refund_read_and_reset(cluster):
+    async def main():
+        limiter = aio.RateLimiter(cluster.address, name="settled", rate=1, per=HOUR, burst=9)
+        await limiter.acquire("ann", cost=7)
+        await limiter.refund("ann", cost=3)
+        assert await limiter.remaining("ann") == 5
+        await limiter.reset("ann")
+        assert await limiter.remaining("ann") == 9
+        await limiter.close()
+
+    asyncio.run(main())
+
+
+def test_invalid_refund_or_key_changes_nothing(connect):
+    limiter = connect()
+    limiter.acquire()
+    for cost in -1, 2, 0.5:
+        with pytest.raises(ValueError, match="cost must be an int between 0 and burst"):
+            limiter.refund(cost=cost)
+    for method in limiter.refund, limiter.remaining, limiter.reset:
+        with pytest.raises(TypeError, match="a key is"):
+            method(1.5)
+    assert limiter.remaining() == 0
+
+
+def test_proxy_is_created_while_the_cluster_is_down_and_works_when_it_is_back():
+    with Cluster(1, RateLimiter, durable=True) as cluster:
+        cluster.replicas[0].kill()
+        limiter = RateLimiter(cluster.address, timeout=0.5, rate=1, per=HOUR)
+        with pytest.raises(ConnectionError):
+            limiter.acquire(timeout=0)
+        cluster.restart()
+
+        def is_refused() -> bool:
+            try:
+                return hours_to_wait(limiter) == 1
+            except (ConnectionError, TimeoutError):
+                return False
+
+        until(is_refused)
+        limiter.close()
+
+
+@pytest.fixture
+def cluster_of_2_0(tmp_path, monkeypatch) -> Iterator[Cluster]:
+    """A cluster that stores the `RateLimiter` of release 2.0."""
+    shutil.copy(Path(__file__).with_name("ratelimiter-2.0.txt"), tmp_path / "ratelimiter.py")
+    (tmp_path / "sitecustomize.py").write_text(
+        f"import concoord.object\nconcoord.object.__path__.insert(0, {str(tmp_path)!r})\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    with Cluster(1, RateLimiter) as cluster:
+        yield cluster
+
+
+def test_upgrade_that_the_error_names_keeps_units_waiters_and_timers_of_2_0(cluster_of_2_0):
+    cluster = cluster_of_2_0
+    limiter = RateLimiter(cluster.address, name="api", rate=1, per=HOUR, burst=10)
+    for key, cost in ("used", 7), ("raised", 5), ("queue", 10):
+        limiter.acquire(key, cost=cost)
+    with ThreadPoolExecutor() as threads, contextlib.closing(limiter):
+        waiters = []
+        for cost, timeout in (10, None), (1, 11.5 * HOUR), (1, None):
+            waiters.append(threads.submit(limiter.acquire, "queue", cost=cost, timeout=timeout))
+            until(lambda: limiter.text().endswith(f"{len(waiters)} waiting"))
+
+        tasks = aio.RateLimiter(session=limiter.session, name="api", rate=1)
+        for method in "refund", "remaining", "reset":
+            with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
+                asyncio.run(getattr(tasks, method)())
+            with pytest.raises(NoSuchMethodError, match=method) as error:
+                getattr(limiter, method)()
+        command = shlex.split(re.search("`concoord (.*)`", str(error.value))[1])
+        subprocess.run([*CONCOORD, *command], check=True)
+
+        assert limiter.remaining("used") == 3
+        # The rate of these units is unknown, but they block no more than one burst.
+        paid = RateLimiter(session=limiter.session, name="api", rate=10, per=HOUR, burst=10)
+        assert hours_to_wait(paid, "raised", cost=10) == 1
+        cluster.advance(hours=1)
+        assert (limiter.remaining("used"), paid.remaining("raised")) == (4, 10)
+
+        # A timer of 2.0 serves the first waiter late, so another one ends the wait of the second.
+        cluster.advance(hours=9.9)
+        waiters[0].result(20)
+        cluster.advance(hours=0.7)
+        assert isinstance(waiters[1].exception(20), RateLimitedError)
+        assert not waiters[2].done()
+        limiter.refund("queue")
+        waiters[2].result(20)
+        cluster.advance(hours=11)
+        assert limiter.text() == "0 keys, 0 waiting"
 
 
 def test_next_request_restores_dropped_timers(tmp_path):

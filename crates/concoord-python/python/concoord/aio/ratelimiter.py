@@ -8,9 +8,12 @@ from typing import TYPE_CHECKING
 
 from concoord._aio import Proxy
 from concoord.object.ratelimiter import check_limit
-from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale
+from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale, upgrade_advice
 
 if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from concoord._aio import Holder
     from concoord._session import Session
 
 __all__ = ["RateLimiter"]
@@ -56,6 +59,28 @@ class RateLimiter(Proxy):
         ):
             granted = await request(timeout=timeout and max(0, timeout - waited))
         return granted
+
+    async def refund(self, key: str | int = "", *, cost: int = 1) -> None:
+        """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0."""
+        with upgrade_advice(self._client):
+            await self._call("refund", key, cost=cost, **self._limit)
+
+    async def remaining(self, key: str | int = "") -> int:
+        """Return how many units `key` can get without waiting. It is 0 while callers wait."""
+        with upgrade_advice(self._client):
+            units: int = await self._call("remaining", key, **self._limit)
+        return units
+
+    async def reset(self, key: str | int = "") -> None:
+        """Forget the units that `key` has used, so that its whole burst is available."""
+        with upgrade_advice(self._client):
+            await self._call("reset", key)
+
+    def guarded_by(self, holder: Holder) -> Self:
+        """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
+        guarded = super().guarded_by(holder)
+        guarded._limit = self._limit  # noqa: SLF001 - of this class
+        return guarded
 
     async def __aenter__(self) -> float:
         """Acquire one unit of the default key."""

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import shlex
 import time
 from typing import TYPE_CHECKING, Any
 
+from concoord._concoord import Client
 from concoord._proxy import Proxy
+from concoord.exception import NoSuchMethodError
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from typing_extensions import Self
 
     from concoord._session import Session
@@ -27,6 +33,22 @@ def is_stale(age: float, cost: int, limit: dict[str, float]) -> bool:
     caller asks again only once, so that it also proceeds over a slow network.
     """
     return age > max(FRESH_SECONDS, cost * limit["per"] / limit["rate"])
+
+
+@contextlib.contextmanager
+def upgrade_advice(client: Client) -> Iterator[None]:
+    """Explain why the cluster lacks a method: it stores the class of an earlier release."""
+    try:
+        yield
+    except NoSuchMethodError as error:
+        # The options of the bootstrap name this program's token, which may not upgrade.
+        replicas = shlex.quote(client.bootstrap.partition("?")[0])
+        message = (
+            f"{error}: the cluster stores the RateLimiter of an earlier release. When all replicas "
+            f"have this release, run `concoord upgrade {RateLimiter._class} -b {replicas}` in the "  # noqa: SLF001 - of this module
+            "folder of the cluster's other classes"
+        )
+        raise NoSuchMethodError(message) from None
 
 
 class RateLimiter(Proxy):
@@ -54,7 +76,9 @@ class RateLimiter(Proxy):
         per: float = 1,
         burst: int = 1,
     ) -> None:
-        """Connect to the replicas, as `Proxy` does. Allow each key `rate` units in `per` seconds.
+        """Allow each key `rate` units in `per` seconds. The other arguments are those of `Proxy`.
+
+        The first call connects to the replicas, so a program can start while they are down.
 
         With `burst=1`, grants are at least `per / rate` seconds apart. An idle key can use `burst`
         units without waiting. So a window of `per` seconds can have up to `rate + burst - 1` units.
@@ -63,8 +87,11 @@ class RateLimiter(Proxy):
         super().__init__(bootstrap, timeout, name, session)
         self._limit = {"rate": rate, "per": per, "burst": burst}
 
+    def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
+        return Client.lazy(bootstrap, timeout, type(self), name)
+
     def acquire(self, key: str | int = "", *, cost: int = 1, timeout: float | None = None) -> float:
-        """Wait until the limit of `key` allows `cost` units, and use them. There is no release.
+        """Wait until the limit of `key` allows `cost` units, and use them.
 
         Callers of one key are served in order. Return the wall clock time of the grant, in seconds
         since 1970. Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would
@@ -80,6 +107,25 @@ class RateLimiter(Proxy):
             if is_stale(age, cost, self._limit):
                 granted = request(timeout=timeout and max(0, timeout - waited))
         return granted
+
+    def refund(self, key: str | int = "", *, cost: int = 1) -> None:
+        """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0.
+
+        Waiting callers get the units at once. A key never has more than `burst` units.
+        """
+        with upgrade_advice(self._client):
+            self._call("refund", key, cost=cost, **self._limit)
+
+    def remaining(self, key: str | int = "") -> int:
+        """Return how many units `key` can get without waiting. It is 0 while callers wait."""
+        with upgrade_advice(self._client):
+            units: int = self._call("remaining", key, **self._limit)
+        return units
+
+    def reset(self, key: str | int = "") -> None:
+        """Forget the units that `key` has used, so that its whole burst is available."""
+        with upgrade_advice(self._client):
+            self._call("reset", key)
 
     def guarded_by(self, holder: Proxy) -> Self:
         """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
