@@ -1,0 +1,283 @@
+"""This build opens what release 2.0 has written. `write_data.py` shows what the data contains."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import pickle
+import queue
+import runpy
+import shutil
+import signal
+import sys
+import tarfile
+import time
+from typing import TYPE_CHECKING
+
+import pytest
+from depot import Parcel, UnknownParcelError
+from readings import DAY, NAMES, Gateway, Objects, read_all, text
+from replicas import CLASSES, HERE, THIS_BUILD, Replicas
+
+import concoord
+from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError
+from concoord.proxy.counter import Counter
+from concoord.proxy.ratelimiter import RateLimiter
+from concoord.proxy.schedule import Schedule
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.timeout(300)
+
+RECORDED = json.loads((HERE / "2.0/values.json").read_text(encoding="utf-8"))
+TOKENS = RECORDED["fencing_tokens"]
+KEEP_SESSIONS = ("--session-timeout", "600")
+
+# Stored code runs only on the minor version of Python that has written it. On any other, the
+# workers claim to be that version, so that the data folders are tested there, too.
+CLAIM_VERSION = """
+import collections, sys, types
+from concoord import _fingerprint
+version = collections.namedtuple("Version", "major minor")(*{})
+_fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
+"""
+
+
+class Stored(Replicas):
+    """A copy of the stored data. Its replicas get new addresses."""
+
+    def unpack(self) -> None:
+        with tarfile.open(HERE / "2.0/data.tar.xz") as archive:
+            # The files must keep their modes.
+            archive.extraction_filter = lambda member, _: member
+            archive.extractall(self.folder)
+        # The clock of this host may be behind the log, whose time would then stand still.
+        self.ahead_ms = max(0, RECORDED["written_ms"] - time.time_ns() // 1_000_000)
+        self.advance(0)
+        # At their Unix sockets, the replicas would not need the stored key.
+        self.environment["CONCOORD_FORCE_TLS"] = "1"
+
+    def use_stored_python(self) -> None:
+        if list(sys.version_info[:2]) != RECORDED["python"]:
+            (site := self.folder / "site").mkdir()
+            (site / "sitecustomize.py").write_text(CLAIM_VERSION.format(RECORDED["python"]))
+            self.environment["PYTHONPATH"] = str(site)
+
+    def restore(self, *options: str) -> None:
+        for name in "012":
+            shutil.rmtree(self.folder / name)
+        self.boot = self.addresses[0]
+        command = [*THIS_BUILD, "snapshot", "restore", "backup", *KEEP_SESSIONS, *options]
+        self.line_of(self.launch(0, *command))
+
+    def restart(self, *options: str) -> None:
+        numbers = list(self.processes)
+        for n in numbers:
+            self.stop(n, signal.SIGKILL)
+        self.start(numbers, THIS_BUILD, *options)
+
+    def advance(self, seconds: int) -> None:
+        self.ahead_ms += seconds * 1000
+        (self.folder / "clock.new").write_text(str(self.ahead_ms))
+        (self.folder / "clock.new").replace(self.folder / "clock")
+
+    def session(self) -> concoord.Session:
+        session = concoord.Session(self.boot)
+        self.callback(session.close)
+        return session
+
+    def open_gateway(self) -> Gateway:
+        return Gateway(self.gateway(), (self.folder / "writer.token").read_text())
+
+    def unpickle(self, name: str):
+        pickled = (self.folder / f"{name}.pickle").read_bytes()
+        return pickle.loads(pickled.replace(RECORDED["boot"].encode(), self.boot.encode()))
+
+
+@pytest.fixture
+def stored(tmp_path, monkeypatch) -> Iterator[Stored]:
+    with Stored(tmp_path) as stored:
+        stored.unpack()
+        monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.key_file))
+        yield stored
+
+
+def test_data_folders_have_every_value_before_and_after_the_version_is_raised(stored):
+    stored.use_stored_python()
+    # Replica 0 was killed. While replica 2 is away, the cluster version stays.
+    stored.start([0, 1], THIS_BUILD, *KEEP_SESSIONS)
+    gateway = stored.open_gateway()
+    check_values(stored, gateway)
+    shipped = Objects(stored.session(), "last").Depot.contents()["shipped"]
+    assert text([parcel.id for parcel in shipped]) == RECORDED["last_shipped"]
+    assert stored.compare()["version"] == 1
+
+    stored.start([2], THIS_BUILD, *KEEP_SESSIONS)
+    stored.until(lambda: stored.status()["version"] > 1)
+    check_values(stored, gateway)
+    stored.restart(*KEEP_SESSIONS)
+    check_values(stored, gateway)
+    check_continuation(stored, gateway)
+
+    # Each replica has used its own folder, and not the state of another one.
+    assert sorted(member["id"] for member in stored.compare()["members"]) == RECORDED["members"]
+    assert not any("snapshot sent" in stored.log(n) for n in range(3))
+
+
+def test_backup_has_every_value_with_its_stored_code(stored):
+    stored.use_stored_python()
+    stored.restore()
+    gateway = stored.open_gateway()
+    check_values(stored, gateway)
+    limiter = RateLimiter(session=stored.session(), name=NAMES[0], rate=1, per=DAY)
+    for newer_method in limiter.refund, limiter.remaining, limiter.reset:
+        with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
+            newer_method("key")
+    check_continuation(stored, gateway)
+
+
+def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored):
+    shutil.copy(HERE / "depot.py", stored.folder)
+    stored.restore(*CLASSES)
+    gateway = stored.open_gateway()
+    check_values(stored, gateway)
+    limiter = RateLimiter(session=stored.session(), name=NAMES[0], rate=1, per=DAY)
+    assert (limiter.remaining("key"), limiter.remaining("unused")) == (0, 1)
+    check_continuation(stored, gateway)
+
+
+def check_values(stored: Stored, gateway: Gateway) -> None:
+    values = read_all(stored.session(), gateway)
+    assert {place: values.get(place) for place in RECORDED["values"]} == RECORDED["values"]
+
+
+def check_continuation(stored: Stored, gateway: Gateway) -> None:
+    """Check what no read shows: how the stored state behaves from now on."""
+    check_tokens(stored)
+    check_generated_proxy(stored)
+    session = stored.session()
+    for name in NAMES:
+        check_calls(stored, gateway, Objects(session, name), name)
+    stored.advance(DAY + 60)
+    Counter(session=session, name="tick").increment()
+    for name in NAMES:
+        check_timers_have_fired(gateway, Objects(session, name), name)
+    check_ready_made_classes(stored, session)
+    session.close()
+
+    stored.restart("--session-timeout", "1")
+    stored.until(
+        lambda: stored.attempt("locks", "--json", "-b", stored.boot).stdout.strip() == "[]"
+    )
+    stored.restart(*KEEP_SESSIONS)
+    for name in NAMES:
+        check_sessions_have_ended(stored, Objects(stored.session(), name), name)
+
+
+def check_tokens(stored: Stored) -> None:
+    def counter(token: str) -> Counter:
+        return Counter(f"{stored.boot}?key={stored.folder / token}.token", name="tokens")
+
+    with counter("writer") as writer, counter("reader") as reader:
+        writer.increment()
+        assert reader.get() == 1
+        with pytest.raises(AccessDeniedError):
+            reader.increment()
+    with pytest.raises(AccessDeniedError, match="revoked"), counter("revoked") as revoked:
+        revoked.get()
+
+
+def check_generated_proxy(stored: Stored) -> None:
+    generated = runpy.run_path(str(stored.folder / "depotproxy.py"))["Depot"]
+    with generated(stored.boot, name="generated") as depot:
+        parcel = depot.receive("new")
+        assert isinstance(parcel, Parcel)
+        assert depot.find(parcel)
+        assert depot.ship() == parcel
+        with pytest.raises(UnknownParcelError):
+            depot.find(parcel)
+
+
+def check_calls(stored: Stored, gateway: Gateway, objects: Objects, name: str) -> None:
+    """Stored items come out in order, and stored calls are woken."""
+    path = f"call/Counter/add_and_get?name={name}"
+    assert gateway.ask("POST", path, [2], Idempotency_Key=name) == {"result": 42}
+    assert objects.Counter.get() == 42
+    with stored.unpickle(f"guarded-{name}") as log:
+        assert log.append("under the stored fencing token") == 3
+    assert [objects.Queue.get_nowait() for _ in range(3)] == ["a", "b", "waited"]
+    assert [objects.PriorityQueue.get_nowait()[1] for _ in range(3)] == ["first", "second", "third"]
+    assert objects.DelayQueue.get_nowait() == "ready"
+    with pytest.raises(queue.Empty):
+        objects.DelayQueue.get_nowait()
+    assert objects.LockingQueue.holds(TOKENS[f"day {name}"])
+
+    assert objects.Barrier.wait(0) == 1
+    assert objects.DoubleBarrier.enter(0)
+    assert objects.DoubleBarrier.n_within() == 2
+    assert objects.CountDownLatch.count_down(2) == 0
+    objects.Semaphore.release()
+    assert objects.Semaphore.getvalue() == 0
+    for cls in "CountDownLatch", "Semaphore":
+        assert gateway.describe(cls, name)["parked"] == 0
+    assert not objects.Lock.acquire(blocking=False)
+
+    limiter = stored.unpickle(f"limiter-{name}")
+    with contextlib.closing(limiter), pytest.raises(RateLimitedError) as limited:
+        limiter.acquire("key", timeout=0)
+    # One unit is used, and the stored call waits for the next one.
+    assert DAY < limited.value.retry_after <= 2 * DAY
+    assert DAY < stored.unpickle("error").retry_after <= 2 * DAY
+
+
+def check_timers_have_fired(gateway: Gateway, objects: Objects, name: str) -> None:
+    assert objects.DelayQueue.get_nowait() == "delayed"
+    assert objects.Map.keys() == ["plain", (1, 2), "ephemeral"]
+    assert not objects.LockingQueue.holds(TOKENS[f"day {name}"])
+    assert objects.LockingQueue.holds(TOKENS[f"session {name}"])
+    depot = objects.Depot.contents()
+    assert [reminder.note for reminder, *_ in depot["reminded"]] == ["at once", "after a day"]
+    assert depot["couriers"] == []
+    assert gateway.describe("Event", name)["parked"] == 0
+    assert gateway.ask("POST", f"call/RateLimiter/__str__?name={name}")["result"].endswith(
+        " 0 waiting"
+    )
+
+
+def check_ready_made_classes(stored: Stored, session: concoord.Session) -> None:
+    """The proxies of this build work with the source that the cluster has stored."""
+    schedule = Schedule(session=session, name="new", every=DAY)
+    due = schedule.next_due()
+    stored.advance(DAY)
+    schedule.take().release()
+    with schedule.take() as run:
+        assert (run.due, run.attempt, run.failures) == (due, 2, 1)
+    assert (schedule.next_due() - due).total_seconds() == DAY
+
+    limiter = RateLimiter(session=session, name="new", rate=1, per=DAY, burst=3)
+    limiter.acquire(cost=2)
+    with limiter, pytest.raises(RateLimitedError):
+        limiter.acquire(timeout=0)
+
+
+def check_sessions_have_ended(stored: Stored, objects: Objects, name: str) -> None:
+    with stored.unpickle(f"guarded-{name}") as log, pytest.raises(FenceError):
+        log.append("too late")
+    for lock in objects.Lock, objects.RLock, objects.Condition, objects.Semaphore:
+        assert lock.acquire(blocking=False)
+        assert lock.token > TOKENS[f"Lock {name}"]
+    assert objects.ReadWriteLock.acquire_write(blocking=False)
+    assert objects.BoundedSemaphore.getvalue() == 3
+    assert objects.Election.leader() is None
+    assert objects.Map.keys() == ["plain", (1, 2)]
+    assert objects.Membership.members() == ["added"]
+    items = [objects.LockingQueue.get(block=False)[1] for _ in range(3)]
+    assert items == ["for a day", "for the session", "free"]
+    assert objects.Depot.contents()["gate"] == (False, 0)
+
+    # The stored run was never completed, so it is repeated.
+    with Schedule(**objects.arguments).take(timeout=0) as run:
+        due_ms = RECORDED["values"][f"Schedule {name}: status.due_ms"]
+        assert (run.due.timestamp() * 1000, run.failures) == (int(due_ms), 1)
+        assert run.token > TOKENS[f"Schedule {name}"]
