@@ -1,0 +1,65 @@
+"""Each public name of release 2.0 still exists. `public_names.py` says what counts."""
+
+from __future__ import annotations
+
+import pytest
+from public_names import accepts, command_names, losses, parse, python_losses, served_names
+from replicas import HERE, Replicas
+
+RECORDED = parse((HERE / "2.0/names.txt").read_text())
+
+
+def test_commands_and_flags_remain():
+    assert list(losses(RECORDED["commands"], command_names())) == []
+
+
+@pytest.mark.parametrize("of_tooz", [False, True], ids=["package", "tooz"])
+def test_python_names_and_parameters_remain(of_tooz):
+    if of_tooz:
+        pytest.importorskip("tooz.coordination")
+    names = RECORDED["Python"].items()
+    names = {name: facts for name, facts in names if name.startswith("concoord.tooz") == of_tooz}
+    assert names
+    assert list(python_losses(names)) == []
+
+
+def test_routes_metrics_json_keys_variables_and_exit_codes_remain(tmp_path):
+    with Replicas(tmp_path) as replicas:
+        present = served_names(replicas)
+    assert RECORDED.keys() == {"commands", "Python", *present}
+    assert [loss for area in present for loss in losses(RECORDED[area], present[area])] == []
+
+
+def test_lost_names_and_new_requirements_are_reported():
+    recorded = {"a": [], "b": ["x", "y!"], "c": ["x"], "d": ["x!"]}
+    assert list(losses(recorded, {"b": ["y", "z"], "c": ["x!"], "d": ["x!"], "e": ["x!"]})) == [
+        "a has gone",
+        "b has lost x",
+        "c now requires x",
+    ]
+    invented = {
+        "concoord.missing": [],
+        "concoord.Proxy.missing": [],
+        "concoord.aio.Lock": ["=concoord.proxy.Lock"],
+        "concoord.connect": ["(address)"],
+        "concoord.exception.LockLost": ["<builtins.OSError"],
+    }
+    assert [loss.split()[0].split("(")[0] for loss in python_losses(invented)] == list(invented)
+
+
+@pytest.mark.parametrize(
+    ("new", "is_compatible"),
+    [
+        ("(a,/,b,c=...,*,d=...,**more)", True),
+        ("(x,b=...,c=...,d=...,e=...,*rest,f=...,**others)", True),
+        ("(a,/,c,b=...,*,d=...,**more)", False),
+        ("(a,/,b,c,*,d=...,**more)", False),
+        ("(a,/,b,*,c=...,d=...,**more)", False),
+        ("(a,b,/,c=...,*,d=...,**more)", False),
+        ("(a,/,b,c=...,**more)", False),
+        ("(a,/,b,c=...,*,d=...,e,**more)", False),
+        ("(a,/,b,c=...,*,d=...)", False),
+    ],
+)
+def test_parameters_may_only_become_more_permissive(new, is_compatible):
+    assert accepts(new, "(a,/,b,c=...,*,d=...,**more)") == is_compatible
