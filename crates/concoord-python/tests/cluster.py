@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-HOSTS = itertools.count(2)
+HOSTS = itertools.cycle(range(2, 255))
 
 
 def _environment(folder: Path | None) -> dict[str, str]:

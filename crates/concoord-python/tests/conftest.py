@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
+import needs
 import pytest
 from cluster import Cluster
+from dev import Dev
 from frames import WorkerProcess
 from hypothesis import settings
 
@@ -15,6 +18,38 @@ if TYPE_CHECKING:
 # No deadline, because the duration of an example depends mostly on the machine.
 settings.register_profile("concoord", deadline=None)
 settings.load_profile("concoord")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Group the tests that one process of pytest-xdist runs one after the other.
+
+    Usually a file is a group. All tests that use the default ports of 127.0.0.1, as `concoord dev`
+    does, share one group. Otherwise a replica could take the port of another test's killed replica.
+    """
+    for item in items:
+        shares_ports = item.get_closest_marker("default_ports") or (
+            getattr(item.module, "Dev", None) is Dev
+        )
+        item.add_marker(pytest.mark.xdist_group("ports" if shares_ports else item.path.stem))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Add the skipped tests to the list of `scripts/test`."""
+    if path := os.environ.get(needs.SKIPPED_VARIABLE):
+        with open(path, "a") as skipped:
+            for report in terminalreporter.stats.get("skipped", []):
+                reason = report.longrepr[2].removeprefix("Skipped: ")
+                test = report.nodeid.rpartition("/tests/")[2].partition("@")[0]
+                print(reason, test, sep="\t", file=skipped)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Use neither the key file of the user nor that of another process of pytest-xdist."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        yield
 
 
 @pytest.fixture

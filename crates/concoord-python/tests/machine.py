@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
+from needs import require
+
 import concoord
 
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TOOLS = ("sudo", "tcpdump", "dig", "ip", "unshare", "/usr/bin/python3")
-IS_POSSIBLE = os.geteuid() == 0 and all(shutil.which(tool, path=PATH) for tool in TOOLS)
 
 # The Python of the tests may be in root's home folder, so the users get that of the system.
 SETUP = r"""
@@ -43,6 +42,7 @@ class Machine(ExitStack):
 
     def __init__(self) -> None:
         super().__init__()
+        require("root", "sudo", "tcpdump", "dig", "ip", "nft", "/usr/bin/python3")
         unshare = ["unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--mount-proc"]
         self._first = self._spawn([*unshare, "sh", "-ec", SETUP])
         packages = self._first.stdout.readline().strip()

@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import pytest
 from dev import until
+from needs import require
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,8 +46,7 @@ def running(command: list, **options) -> Iterator[None]:
 @contextlib.contextmanager
 def redis() -> Iterator[int]:
     """Run Redis, and yield its port."""
-    if not shutil.which("redis-server"):
-        pytest.skip("needs Debian's redis-server")
+    require("redis-server")
     with (
         reserved_port() as port,
         running(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]),
@@ -59,8 +58,7 @@ def redis() -> Iterator[int]:
 @contextlib.contextmanager
 def zookeeper() -> Iterator[int]:
     """Run ZooKeeper, and yield its port."""
-    if not (ZOOKEEPER.exists() and shutil.which("java")):
-        pytest.skip("needs Debian's libzookeeper-java and default-jre-headless")
+    require("java", str(ZOOKEEPER))
     with reserved_port() as port, tempfile.TemporaryDirectory() as folder:
         config = Path(folder, "zoo.cfg")
         config.write_text(
@@ -76,10 +74,8 @@ def zookeeper() -> Iterator[int]:
 @contextlib.contextmanager
 def postgresql() -> Iterator[dict[str, str]]:
     """Run PostgreSQL with the database `shop`. Yield the variables that lead clients to it."""
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
-    if programs is None:
-        pytest.skip("needs Debian's postgresql")
-    programs = programs.parent
+    require("/usr/lib/postgresql/*/bin/initdb")
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
     with tempfile.TemporaryDirectory() as folder:
         # PostgreSQL refuses to run as root.
         options = {"cwd": folder, "user": "nobody" if os.geteuid() == 0 else None}

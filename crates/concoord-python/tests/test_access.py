@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 import tutorial
-from machine import IS_POSSIBLE, TOOLS, Machine
+from machine import Machine
 
 from concoord._concoord import IS_PORTABLE
 from concoord.exception import AccessDeniedError
@@ -28,8 +28,6 @@ DOCTEST = "cat >/var/tmp/code.txt; {sudo} /opt/concoord/bin/python -m doctest /v
 
 @pytest.fixture
 def machine() -> Iterator[Machine]:
-    if not IS_POSSIBLE:
-        pytest.skip(f"needs root and {', '.join(TOOLS)}")
     with Machine() as machine:
         yield machine
 

@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 import pytest
 from dev import Dev
+from needs import require
 from playwright.sync_api import expect, sync_playwright
 
 if TYPE_CHECKING:
@@ -46,11 +47,10 @@ def dev(tmp_path: Path) -> Iterator[Dev]:
 @pytest.fixture
 def page(dev: Dev) -> Iterator[Page]:
     """A page that must raise no exception, violate no policy, and ask no other host."""
-    if not (chromium := shutil.which("chromium")):
-        pytest.skip("needs chromium")
+    require("chromium")
     with (
         sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=chromium) as it,
+        playwright.chromium.launch(executable_path=shutil.which("chromium")) as it,
     ):
         page = it.new_page(viewport={"width": 1180, "height": 800})
         errors, urls, messages = [], [], []

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 import yaml
-from machine import IS_POSSIBLE, TOOLS, Machine
+from machine import Machine
 from pods import Pods
 
 if TYPE_CHECKING:
@@ -20,8 +20,6 @@ REPLICA = "replica -o concoord.object.counter.Counter"
 
 @pytest.fixture
 def pods() -> Iterator[Pods]:
-    if not IS_POSSIBLE:
-        pytest.skip(f"needs root and {', '.join(TOOLS)}")
     with Machine() as machine:
         yield Pods(machine)
 

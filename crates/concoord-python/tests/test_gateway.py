@@ -17,15 +17,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 from dev import CONCOORD, ROOT, Api, Dev, blocks, until
+from needs import require
 from openapi_spec_validator import validate
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
-
-
-def needs(*tools: str) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(not all(map(shutil.which, tools)), reason=f"needs {tools}")
 
 
 @pytest.fixture(scope="module")
@@ -40,9 +37,9 @@ def waiters(api: Api, object_path: str) -> int:
     return len(api.ask("GET", f"objects/{object_path}")["waiters"])
 
 
-@needs("curl", "jq")
 @pytest.mark.pages
 def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
+    require("curl", "jq")
     lines = "".join(blocks("docs/guide/http.md", "console")).splitlines()
     script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
     expected = "\n".join(line for line in lines if line and not line.startswith("$ "))
@@ -198,8 +195,8 @@ def test_token_has_only_its_rights_and_loses_them_when_revoked(dev: Dev) -> None
     until(lambda: web.ask("GET", "call/Counter/get?name=visits") == "401 invalid-token")
 
 
-@needs("openssl")
 def test_other_hosts_are_served_only_with_a_certificate(dev: Dev, tmp_path: Path) -> None:
+    require("openssl")
     command = [*CONCOORD, "gateway", "--listen", "0.0.0.0:0"]
     assert subprocess.run(command, capture_output=True, check=False).returncode == 2
     create = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out chain -subj /CN=test"
@@ -222,9 +219,9 @@ def test_openapi_document_is_valid_and_has_the_types_of_the_class(dev: Dev) -> N
     assert properties == {"customer": {"type": "string"}, "cents": {"type": "integer"}}
 
 
-@needs("npm")
 @pytest.mark.timeout(300)
 def test_generated_typescript_client_compiles_and_runs(dev: Dev, tmp_path: Path) -> None:
+    require("npm")
     shutil.copytree(ROOT / "examples/typescript", tmp_path, dirs_exist_ok=True)
     (tmp_path / "openapi.json").write_text(json.dumps(dev.ask("GET", "openapi.json")))
     environment = {**os.environ, "GATEWAY": dev.url, "TOKEN": dev.token}

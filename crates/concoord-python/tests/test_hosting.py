@@ -76,10 +76,10 @@ def test_class_in_the_current_folder_survives_the_death_of_replicas(
         assert c.getvalue() == 5
 
 
-def test_error_for_a_missing_class_says_what_to_do(tmp_path: Path) -> None:
+def test_error_for_a_missing_class_says_what_to_do(cluster: Cluster, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "concoord", "replica", "-o", "nowhere.Nothing"]
     ended = subprocess.run(
-        [*command, "-a", "127.0.0.1"], cwd=tmp_path, capture_output=True, text=True, check=False
+        [*command, "-a", cluster.host], cwd=tmp_path, capture_output=True, text=True, check=False
     )
     assert ended.returncode == 4
     assert "nowhere" in ended.stderr
@@ -138,7 +138,7 @@ def test_backup_restores_only_a_cluster_with_the_same_class(
         assert c.getvalue() == 17
         c.increment()
         assert c.getvalue() == 27
-    options = ["-a", "127.0.0.1"]
+    options = ["-a", cluster.host]
     restore = ["snapshot", "restore", "backup", *options]
     wrong = cluster.run(*restore, "-o", COUNTER, folder=tmp_path)
     assert wrong.returncode == 1
@@ -271,6 +271,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.alone
 def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(cluster: Cluster) -> None:
     cluster.start(COUNTER, 2)
     command = [sys.executable, "-c", WAITER, cluster.bootstrap]

@@ -388,6 +388,7 @@ time.sleep(0.1)
 """
 
 
+@pytest.mark.alone
 def test_lock_is_released_when_its_program_exits(cluster: Cluster) -> None:
     ended = run(EXIT, cluster.address)
     start = time.monotonic()

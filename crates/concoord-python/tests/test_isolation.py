@@ -10,9 +10,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from needs import require
 
 import concoord
 from concoord.testing import Cluster
+
+pytestmark = pytest.mark.default_ports
 
 PROGRAM = Path(sys.executable).with_name("concoord")
 OTHER_USER = 54321
@@ -31,8 +34,6 @@ class Probe:
     def pid(self):
         return PID
 """
-
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to other users")
 
 
 @pytest.fixture(autouse=True)
@@ -72,8 +73,8 @@ def test_current_folder_replaces_no_installed_module(folder: Path, name: str) ->
         assert cluster.status()
 
 
-@as_root
 def test_files_of_other_users_in_a_shared_folder_are_ignored(folder: Path) -> None:
+    require("root")
     folder.chmod(0o1777)
     planted = folder / "optional_module.py"
     planted.write_text(PLANTED)
@@ -85,8 +86,8 @@ def test_files_of_other_users_in_a_shared_folder_are_ignored(folder: Path) -> No
         assert "belongs to another user" in generate("optional_module.Class")[1]
 
 
-@as_root
 def test_class_of_the_caller_of_sudo_is_found_in_a_shared_folder(folder: Path, monkeypatch) -> None:
+    require("root")
     folder.chmod(0o1777)
     os.chown("probe.py", OTHER_USER, -1)
     monkeypatch.setenv("SUDO_UID", str(OTHER_USER))

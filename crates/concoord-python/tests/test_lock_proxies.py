@@ -206,6 +206,7 @@ def test_guarded_calls_are_refused_once_the_lock_is_released(cluster: Cluster) -
         assert counter.getvalue() == 1
 
 
+@pytest.mark.alone
 def test_lock_of_a_killed_process_goes_to_the_next_waiter(cluster: Cluster) -> None:
     cluster.start(COUNTER, 1, "--session-timeout", "3")
     holder = hold(cluster.bootstrap)

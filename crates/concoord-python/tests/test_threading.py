@@ -25,6 +25,9 @@ lock_tests = pytest.importorskip(
     "test.lock_tests", reason="Python's own tests are not installed (Debian: libpython3-testsuite)"
 )
 
+# Many of these tests expect that other threads continue within a fraction of a second.
+pytestmark = pytest.mark.alone
+
 REPR = "the repr of a proxy contains its name and replicas, but not its state"
 FORK = "_at_fork_reinit is private to CPython; test_interrupts.py tests forks"
 PRIVATE = "a private method of threading.RLock"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from dev import until
+from needs import require
 
 from concoord.exception import ConcoordError, LockLost, RateLimitedError
 from concoord.proxy.ratelimiter import RateLimiter
@@ -85,8 +86,8 @@ def is_stopped(process: multiprocessing.Process) -> bool:
     return os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="the packet filter needs root")
 def test_each_due_time_is_completed_once_while_workers_fail(tmp_path, monkeypatch):
+    require("root", "nft")
     monkeypatch.setenv("CONCOORD_FORCE_TLS", "1")
     history = tmp_path / "history"
     history.touch()

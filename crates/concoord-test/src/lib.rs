@@ -13,11 +13,13 @@ pub mod fake_worker;
 pub mod fuzz;
 pub mod history;
 pub mod lock_checker;
+mod needs;
 mod random;
 mod reserved_port;
 pub mod responder;
 mod wait;
 
+pub use needs::{Need, SKIPPED_VARIABLE, lacks, venv_python};
 pub use random::Random;
 pub use reserved_port::ReservedPort;
 pub use wait::{SOON, holds_soon, until};

@@ -31,6 +31,7 @@ mod monitoring;
 mod names;
 mod nameserver;
 mod operators;
+mod outside_programs;
 mod partition;
 mod processes;
 mod queue_timeouts;

@@ -1,16 +1,19 @@
 //! Metrics, readiness and status, as monitoring systems read them.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::process::{Command, Stdio};
 
-use concoord_test::{SOON, until};
+use concoord_test::{Need, SOON, lacks, until};
 use rustix::process::Signal;
 
 use crate::http::ask;
-use crate::processes::{Host, bootstrap, client, concoord, report};
+use crate::processes::{Host, bootstrap, client, concoord};
 
 #[test]
 fn promtool_accepts_the_metrics() {
+    if lacks(&[Need::Program("promtool")]) {
+        return;
+    }
     let host = Host::new();
     let replicas = host.three();
     client(&bootstrap(&replicas.each_ref()), SOON).increment().unwrap();
@@ -18,18 +21,13 @@ fn promtool_accepts_the_metrics() {
         let back = ask(replica.address, &["GET /metrics"]);
         let (head, metrics) = back.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("version=0.0.4"), "{head}");
-        let promtool = Command::new("promtool")
+        let mut promtool = Command::new("promtool")
             .args(["check", "metrics"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .spawn();
-        let mut promtool = match promtool {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return report("skipped: no promtool here (Debian: apt-get install prometheus)");
-            }
-            promtool => promtool.unwrap(),
-        };
+            .spawn()
+            .unwrap();
         promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
         let found = promtool.wait_with_output().unwrap();
         let text = [found.stdout, found.stderr].concat();

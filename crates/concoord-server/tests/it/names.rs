@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
 use concoord_test::responder::{Fault, Responder};
-use concoord_test::{SOON, until};
+use concoord_test::{Need, SOON, lacks, until};
 use domain::base::iana::Rtype;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -209,8 +209,10 @@ impl Drop for Unbound {
 }
 
 #[test]
-#[ignore = "takes root and Debian's unbound: scripts/test runs it where both are there"]
 fn replaced_replicas_are_found_through_a_recursive_resolver() {
+    if lacks(&[Need::Root, Need::Program("unbound")]) {
+        return;
+    }
     let (host, dns) = (Host::new(), responder());
     let mut replicas = Vec::from(host.three());
     dns.set_replicas(DOMAIN, &addresses(&replicas));

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use concoord_test::{SOON, until};
+use concoord_test::{Need, SOON, lacks, until};
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
@@ -16,6 +16,7 @@ use crate::processes::{Host, Replica, bootstrap, client, concoord, leader};
 
 const DOMAIN: &str = "counterdomain.com";
 const PORT: &str = "5353";
+const DIG: Need = Need::Program("dig");
 
 /// The limit for a change of the members to appear in the answers.
 const SHOWN: Duration = Duration::from_secs(2);
@@ -72,6 +73,9 @@ fn gives(at: IpAddr, replicas: &[&Replica]) -> Duration {
 /// The commands come from the tutorial of the original ConCoord, and must keep working.
 #[test]
 fn queries_of_the_tutorial_are_answered() {
+    if lacks(&[Need::Namespaces, DIG, Need::Program("ip")]) {
+        return;
+    }
     let replica = "concoord replica -o concoord.object.counter.Counter -a 127.0.0.1";
     let replicas = [
         format!("{replica} -n counterdomain.com"),
@@ -129,6 +133,9 @@ fn queries_of_the_tutorial_are_answered() {
 
 #[test]
 fn joins_leaves_and_deaths_appear_in_the_answers_of_all_name_servers() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let [first, second, mut third] = three();
     for replica in [&first, &second, &third] {
         gives(replica.address.ip(), &[&first, &second, &third]);
@@ -150,6 +157,9 @@ fn joins_leaves_and_deaths_appear_in_the_answers_of_all_name_servers() {
 
 #[test]
 fn leader_comes_first_and_has_its_own_name() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let replicas = three();
     let all: Vec<&Replica> = replicas.iter().collect();
     gives(replicas[0].address.ip(), &all);
@@ -163,6 +173,9 @@ fn leader_comes_first_and_has_its_own_name() {
 
 #[test]
 fn name_server_without_a_quorum_serves_the_last_view_and_reports_it() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let replicas = three();
     let all: Vec<&Replica> = replicas.iter().collect();
     let at = replicas[0].address;
@@ -179,6 +192,9 @@ fn name_server_without_a_quorum_serves_the_last_view_and_reports_it() {
 
 #[test]
 fn bind_accepts_the_zone_file() {
+    if lacks(&[DIG, Need::Program("named-checkzone")]) {
+        return;
+    }
     let [first, second, third] = three();
     gives(first.address.ip(), &[&first, &second, &third]);
     let zone = run(&mut concoord(&["dns", "zone", "-b", &first.address.to_string()]));
@@ -190,6 +206,9 @@ fn bind_accepts_the_zone_file() {
 
 #[test]
 fn dns_port_is_not_shared_between_domains() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let host = Host::new();
     let first = host.start(&["-n", DOMAIN, "--dns-port", PORT]);
     gives(first.address.ip(), &[&first]);
@@ -217,6 +236,9 @@ os.execv(sys.argv[2], sys.argv[2:])
 
 #[test]
 fn privileged_dns_port_is_reported_with_solutions() {
+    if lacks(&[Need::Namespaces, Need::Program("ip")]) {
+        return;
+    }
     // On a separate host, where port 53 is privileged.
     let replica = "ip link set lo up && exec setpriv --bounding-set=-net_bind_service \"$0\" replica \
                    -o concoord.object.counter.Counter -a 127.0.0.1 -n counterdomain.com";
@@ -235,6 +257,9 @@ fn privileged_dns_port_is_reported_with_solutions() {
 
 #[test]
 fn name_server_answers_over_ipv6() {
+    if lacks(&[Need::Ipv6, DIG]) {
+        return;
+    }
     let ip = IpAddr::V6(Ipv6Addr::LOCALHOST);
     let names = ["-n", DOMAIN, "--dns-port", PORT];
     let _replica = Host::at(SocketAddr::new(ip, 14000), &names).wait_until_serving();
@@ -249,6 +274,9 @@ fn name_server_answers_over_ipv6() {
 
 #[test]
 fn systemd_sockets_are_used_and_readiness_is_notified() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let folder = TempDir::new().unwrap();
     let notified = folder.path().join("notify");
     let notify = UnixDatagram::bind(&notified).unwrap();
@@ -273,6 +301,9 @@ fn systemd_sockets_are_used_and_readiness_is_notified() {
 
 #[test]
 fn query_is_answered_beside_300_idle_connections() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let replica = start(&[]);
     let at = SocketAddr::new(replica.address.ip(), PORT.parse().unwrap());
     gives(at.ip(), &[&replica]);
@@ -291,6 +322,9 @@ fn query_is_answered_beside_300_idle_connections() {
 /// Sends 10 000 invalid or unusual packets while clients call.
 #[test]
 fn invalid_packets_do_not_grow_the_memory() {
+    if lacks(&[DIG]) {
+        return;
+    }
     let replica = start(&[]);
     let at = SocketAddr::new(replica.address.ip(), PORT.parse().unwrap());
     gives(at.ip(), &[&replica]);

@@ -8,7 +8,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn text(path: &str) -> String {
+pub(crate) fn text(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
@@ -30,7 +30,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// All files below these folders whose names end like this.
-fn files(folders: &[&str], ending: &str) -> Vec<String> {
+pub(crate) fn files(folders: &[&str], ending: &str) -> Vec<String> {
     let mut folders: Vec<_> = folders.iter().map(|folder| (*folder).to_owned()).collect();
     let mut files = Vec::new();
     while let Some(folder) = folders.pop() {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::limits::SEGMENT_BYTES;
+use concoord_test::{Need, lacks};
 use tempfile::TempDir;
 
 use super::snapshot_writer::ToSnapshotWriter;
@@ -546,7 +547,7 @@ impl SmallDisk {
         let at = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"]).arg(at.path());
-        assert!(mount.status().unwrap().success(), "this test needs root");
+        assert!(mount.status().unwrap().success());
         Self(at)
     }
 }
@@ -560,6 +561,9 @@ impl Drop for SmallDisk {
 
 #[test]
 fn full_disk_is_reported_and_writing_resumes_when_there_is_space() {
+    if lacks(&[Need::Root]) {
+        return;
+    }
     let disk = SmallDisk::new(56);
     let path = disk.0.path().join("data");
     let ballast = disk.0.path().join("ballast");
