@@ -1,12 +1,13 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo test test-upgrade test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo check test test-upgrade test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
-	@echo 'make test                       all checks and tests that this machine has the tools for'
-	@echo 'make test-upgrade               mix this release and a next one under load (part of make test)'
-	@echo 'make test-long                  make test-slow, make test-portable, make sim and make torture'
+	@echo 'make check                      format, lints, types and the quick tests'
+	@echo 'make test                       all checks and tests; as root on Debian it installs their programs'
+	@echo 'make test-long                  the slow tests below, make sim and make torture'
 	@echo 'make test-slow                  schedules and rate limits under faults; the simulation finds planted bugs'
+	@echo 'make test-upgrade               mix this release and a next one under load'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
@@ -21,15 +22,19 @@ help:
 demo:
 	@scripts/demo
 
+check:
+	@scripts/test --quick
+
 test:
 	@scripts/test
 
 test-upgrade:
-	@scripts/test upgrade
+	@scripts/test-upgrade
 
-test-long: test-slow test-portable sim torture
+test-long: test-slow test-upgrade test-portable sim torture
 
 test-slow:
+	@scripts/packages
 	@scripts/test wheel
 	@.venv/bin/pytest -m long -s
 	@scripts/planted
@@ -38,12 +43,15 @@ test-portable:
 	@scripts/test-portable
 
 site:
-	@PYTEST_ADDOPTS='-m pages' scripts/test wheel pytest site
+	@scripts/test wheel
+	@.venv/bin/pytest -m pages
+	@scripts/site
 
 sim:
 	@SIM_SEEDS=$${SIM_SEEDS:-10000} cargo test -p concoord-core --test it -- --nocapture sim beside_a_witness under_faults
 
 torture:
+	@scripts/packages
 	@scripts/torture
 	@scripts/torture --durable
 

@@ -27,7 +27,7 @@ jobs:
     timeout-minutes: 240
     permissions:
       contents: read
-    # .ci/run installs Debian packages. The tests create network namespaces and mount file systems.
+    # `make test` installs Debian packages. The tests create network namespaces and mount file systems.
     container:
       image: rust:1.95-bookworm
       options: --init --privileged

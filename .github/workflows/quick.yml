@@ -1,4 +1,4 @@
-# The checks that need no cluster. They run side by side, and each must finish in ten minutes.
+# Most of `make check`. The parts run side by side, and each must finish in ten minutes.
 name: quick
 
 on:
