@@ -226,12 +226,39 @@ def test_processes_tasks_and_web_requests_share_rate_limits(reader):
 
     reader.save(page, 1, "tasks.py")
     reader.run("python tasks.py")
+    # On a busy machine, a slow reply would let a request pass.
+    reader.replacements["timeout=0.5"] = "timeout=30"
     reader.save(page, 2, "app.py")
     names = runpy.run_path(str(reader.folder / "app.py"))
     replies = [names["app"].test_client().get("/") for _ in range(6)]
     names["limiter"].close()
     assert [reply.status_code for reply in replies] == [200] * 5 + [429]
     assert 0 < int(replies[-1].headers["Retry-After"]) <= 60
+
+
+def test_web_requests_pass_while_the_cluster_is_down_and_are_limited_afterwards(tmp_path, caplog):
+    code = blocks("docs/recipes/rate-limit-across-processes.md", "python")[2]
+    with Cluster(1, RateLimiter, durable=True) as cluster:
+        (tmp_path / "app.py").write_text(code.replace(ADDRESS, cluster.address))
+        cluster.replicas[0].kill()
+        names = runpy.run_path(str(tmp_path / "app.py"))
+        browser = names["app"].test_client()
+
+        def check_outage() -> None:
+            caplog.clear()
+            start = time.monotonic()
+            assert browser.get("/").status_code == 200
+            assert time.monotonic() - start < 20
+            assert "passes without a limit" in caplog.text
+
+        check_outage()
+        cluster.restart()
+        until(lambda: browser.get("/").status_code == 429)
+        cluster.replicas[0].pause()
+        check_outage()
+        cluster.replicas[0].resume()
+        until(lambda: browser.get("/").status_code == 429)
+        names["limiter"].close()
 
 
 def test_slot_of_a_killed_process_goes_to_the_next(reader):
