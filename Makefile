@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -8,6 +8,7 @@ help:
 	@echo 'make test-long                  the slow tests below, make sim and make torture'
 	@echo 'make test-slow                  schedules and rate limits under faults; the simulation finds planted bugs'
 	@echo 'make test-upgrade               mix this release and a next one under load'
+	@echo 'make test-from-2.0              move a cluster under load from release 2.0 to this checkout and back'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
@@ -31,7 +32,10 @@ test:
 test-upgrade:
 	@scripts/test-upgrade
 
-test-long: test-slow test-upgrade test-portable sim torture
+test-from-2.0:
+	@scripts/test-from-2.0
+
+test-long: test-slow test-upgrade test-from-2.0 test-portable sim torture
 
 test-slow:
 	@scripts/packages

@@ -113,6 +113,7 @@ class Depot:
         raise BlockingReturn
 
     def remind_and_wait(self, seconds, note, _concoord_command):
+        del self.reminded[:-5]
         self.remind(seconds, note)
         self.await_call(_concoord_command)
 

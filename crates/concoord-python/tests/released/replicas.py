@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 HERE = Path(__file__).parent
-PATIENCE_SECONDS = 60
+PATIENCE_SECONDS = 120
 THIS_BUILD = (sys.executable, "-m", "concoord")
 CLASSES = [
     "-odepot.Depot",

@@ -1,0 +1,181 @@
+"""The clients of `rolling_upgrade.py`. It runs in the Python of either release.
+
+    python load.py BOOT NAME
+
+Each line of the input is a command, and gets one line of output:
+
+- `start` starts a thread for each kind of work.
+- `stop` lets each thread make a few more rounds, and ends it.
+- `report` prints what the calls have returned, as JSON.
+
+A failed call ends the process. The sessions last from its start to its end.
+"""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import json
+import os
+import queue
+import sys
+import threading
+import time
+import traceback
+
+from depot import UnknownParcelError
+from readings import READS, Objects
+
+import concoord
+from concoord.exception import FenceError, RateLimitedError
+from concoord.proxy.ratelimiter import RateLimiter
+from concoord.proxy.schedule import Schedule
+
+BOOT, NAME = sys.argv[1:]
+FINAL_ROUNDS = 3
+PAUSE_SECONDS = 0.1
+"""Between rounds. A replica that restarts can then catch up, even on a slow host."""
+PERIOD_MS = 200
+"""The interval of the schedule, and that of the rate limit."""
+
+session = concoord.Session(BOOT)
+shared, own = Objects(session, "shared"), Objects(session, NAME)
+results = collections.defaultdict(list)
+
+
+def expect(error: type[Exception], call, *arguments) -> None:
+    """Make a call that must raise. Replicas compare the exceptions, too."""
+    try:
+        call(*arguments)
+    except error:
+        return
+    message = f"{call} did not raise {error.__name__}"
+    raise AssertionError(message)
+
+
+def count(_: int) -> None:
+    results["counts"].append(shared.Counter.increment_and_get())
+
+
+def fence(_: int) -> None:
+    lock = shared.Lock
+    with lock as token:
+        log = shared.Log.guarded_by(lock)
+        log.append(token)
+    results["fencing tokens"].append(token)
+    expect(FenceError, log.append, token)
+
+
+def ship(number: int) -> None:
+    # The random numbers of a call depend on its object, and the default one is a special case.
+    for depot in shared.Depot, Objects(session, "").Depot:
+        for each in range(12 if number == 0 else 2):
+            results["received"].append(depot.receive(f"{NAME} {number} {each}").id.hex)
+        for _ in range(2):
+            results["shipped"].append((parcel := depot.ship()).id.hex)
+        expect(UnknownParcelError, depot.find, parcel)
+        depot.checksum()
+
+
+def wait_for_timers(number: int) -> None:
+    assert own.Depot.remind_and_wait(0.05, f"note {number}") == f"note {number}"
+    own.Depot.checksum()
+    own.DelayQueue.put(number, 0.01)
+    assert own.DelayQueue.get() == number
+    assert not own.Event.wait(0.01)
+    own.Map.put(number, "expires", ttl=0.1)
+
+
+def end_session(_: int) -> None:
+    """End a session that holds something in a built-in object and in a hosted one."""
+    brief = concoord.Session(BOOT)
+    objects = Objects(brief, "brief")
+    assert objects.RLock.acquire()
+    assert objects.Depot.enter_gate()
+    objects.Membership.join(NAME)
+    objects.Depot.checksum()
+    brief.close()
+
+
+def run_schedule(_: int) -> None:
+    schedule = Schedule(**shared.arguments, every=PERIOD_MS / 1000)
+    if run := schedule.take(timeout=1):
+        with run:
+            results["runs"].append([round(run.due.timestamp() * 1000), run.token, run.attempt])
+
+
+def limit(_: int) -> None:
+    results["grants"].append(RateLimiter(**shared.arguments, rate=1000 / PERIOD_MS).acquire())
+    daily = RateLimiter(**own.arguments, rate=1, per=24 * 60 * 60)
+    key = len(results["grants"])
+    daily.acquire(key)
+    expect(RateLimitedError, lambda: daily.acquire(key, timeout=0))
+
+
+def use_built_in_objects(number: int) -> None:
+    value = {"number": number / 7, "set": {NAME, number}, "big": 2**70}
+    own.AtomicLong.add_and_get(2**70)
+    own.AtomicReference.set(value)
+    assert own.AtomicReference.compare_and_set(value, None)
+    for fifo in own.Queue, own.PriorityQueue:
+        fifo.put((number, NAME))
+        assert fifo.get() == (number, NAME)
+        expect(queue.Empty, fifo.get_nowait)
+    own.LockingQueue.put(value)
+    assert own.LockingQueue.consume(own.LockingQueue.get()[0])
+    assert own.ReadWriteLock.acquire_write()
+    own.ReadWriteLock.downgrade()
+    own.ReadWriteLock.release_read()
+    with shared.Semaphore, shared.Election, shared.Condition:
+        shared.Condition.notify()
+    expect(ValueError, own.BoundedSemaphore.release)
+    expect(RuntimeError, own.Lock.release)
+    expect(KeyError, own.Map.pop, "missing")
+    expect(TypeError, own.Counter.increment, "one")
+    assert own.Barrier.wait() == 0
+    assert own.DoubleBarrier.enter()
+    assert own.DoubleBarrier.leave()
+    assert own.CountDownLatch.try_set(1)
+    assert own.CountDownLatch.count_down() == 0
+    for cls in READS:
+        concoord.holders(getattr(own, cls))
+
+
+def watch(number: int) -> None:
+    watched.put("round", number)
+    assert next(changes) == ("put", "round", number)
+
+
+WORK = [
+    *(count, fence, ship, wait_for_timers, end_session),
+    *(run_schedule, limit, use_built_in_objects, watch),
+]
+rounds = {work: itertools.count() for work in WORK}
+
+
+def repeat(work, is_stopping: threading.Event) -> None:
+    try:
+        while not is_stopping.is_set():
+            work(next(rounds[work]))
+            time.sleep(PAUSE_SECONDS)
+        for _ in range(FINAL_ROUNDS):
+            work(next(rounds[work]))
+    except BaseException:
+        traceback.print_exc()
+        os._exit(1)
+
+
+watched = Objects(session, f"watched by {NAME}").Map
+changes = watched.watch()
+with Objects(session, f"held by {NAME}").Lock:
+    for line in sys.stdin:
+        if line == "start\n":
+            stopping = threading.Event()
+            threads = [threading.Thread(target=repeat, args=(it, stopping)) for it in WORK]
+            for thread in threads:
+                thread.start()
+        elif line == "stop\n":
+            stopping.set()
+            for thread in threads:
+                thread.join()
+        print(json.dumps(results) if line == "report\n" else "done", flush=True)
