@@ -22,7 +22,8 @@
 //!
 //! - Messages between two replicas must stay in order (raft-rs #555). The server keeps one stream
 //!   in each direction.
-//! - The context of a read must not be used twice (etcd #20418). `Consensus::read` numbers them.
+//! - The context of a read must not be used twice (etcd #20418). `Consensus::read` numbers them,
+//!   from a random start in each process.
 //! - The library draws election timeouts from a random number generator of the thread. They are
 //!   replaced by timeouts that follow from the seed of the replica, so that a simulation can be
 //!   repeated.
@@ -85,6 +86,7 @@ pub(crate) struct Consensus {
     random: Random,
     ticks: u64,
     early_election: Option<EarlyElection>,
+    /// The number of the last read.
     reads: u64,
     /// The last commit index that was sent to the followers, with an append or alone.
     sent_commit_index: u64,
@@ -238,7 +240,9 @@ impl Consensus {
             random: Random(seed),
             ticks: 0,
             early_election: None,
-            reads: 0,
+            // A durable replica keeps its id after a restart. If it repeated a number, the index for
+            // a read of its last process could confirm a later read.
+            reads: Random(!seed).next() >> 1,
             sent_commit_index: 0,
             do_followers_wait: false,
             persistence,

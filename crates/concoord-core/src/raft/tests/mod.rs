@@ -73,6 +73,37 @@ fn answer_to_another_replica_confirms_no_read() {
     assert_eq!(trio.output(0).1, []);
 }
 
+/// The leader still has a request of a follower that has restarted since. The index of this request
+/// lacks an entry that was committed before the follower's next read.
+#[test]
+fn request_from_before_a_restart_confirms_no_read() {
+    for seed in 10..30 {
+        let mut trio = Trio::new();
+        trio.0[1].read();
+        let (question, _) = trio.output(1);
+        trio.deliver(question);
+        let (_lost_heartbeats, _) = trio.output(0);
+        assert!(trio.0[0].propose(vec![1]));
+        trio.deliver_all();
+        let committed = trio.0[0].commit_index();
+
+        let log = std::mem::take(trio.0[1].node.mut_store());
+        trio.0[1] = Consensus::with_log(log, ReplicaId(2), trio.0[0].timing, seed, GENESIS, None);
+        // An append names the leader, and confirms no read.
+        assert!(trio.0[0].propose(vec![2]));
+        trio.deliver_all();
+        let number = trio.0[1].read();
+        let mut confirmed = Vec::new();
+        for at in [1, 0, 1, 2].repeat(20) {
+            trio.0[0].tick();
+            let (messages, reads) = trio.output(at);
+            confirmed.extend(reads.into_iter().filter(|read| read.0 == number));
+            trio.deliver(messages);
+        }
+        assert!(matches!(confirmed[..], [(_, index)] if index >= committed), "{confirmed:?}");
+    }
+}
+
 /// Neither the request nor the answer adds to the log, although both contain an entry.
 #[test]
 fn read_index_works_while_no_replica_accepts_entries() {
