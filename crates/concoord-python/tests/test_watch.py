@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from typing import TYPE_CHECKING, Any
 
+import pytest
 import tencounter
+from dev import Dev
 
 import concoord
+from concoord import aio
+from concoord.proxy.lock import Lock
 from concoord.proxy.queue import Queue
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 TenCounter = concoord.proxy_for(tencounter.TenCounter)
 
@@ -77,3 +83,25 @@ def test_slow_watch_catches_up_after_the_leader_died() -> None:
         queue.put(50)
         # All changes happened before the first one is read.
         assert Watcher(changes, 51).all() == [("put", size) for size in range(1, 52)]
+
+
+def test_watch_on_a_class_without_changes_raises() -> None:
+    async def watch(address: str) -> None:
+        barrier = aio.Barrier(address, name="start")
+        with pytest.raises(TypeError, match="Barrier sends no changes"):
+            await barrier.watch()
+        with pytest.raises(TypeError, match="Barrier sends no changes"):
+            await anext(barrier.watch())
+        await barrier.close()
+
+    with Cluster(1) as cluster:
+        lock = Lock(cluster.address, name="door")
+        with pytest.raises(TypeError, match="Lock sends no changes"):
+            lock.watch()
+        concoord.close(lock)
+        asyncio.run(watch(cluster.address))
+
+
+def test_gateway_refuses_the_watch_of_a_class_without_changes(tmp_path: Path) -> None:
+    with Dev(tmp_path) as dev:
+        assert dev.ask("GET", "watch/Lock?name=door") == "422 raised"

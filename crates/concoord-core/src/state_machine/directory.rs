@@ -13,12 +13,13 @@ use super::{Effect, Machine, State};
 use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use crate::code::Code;
 use crate::limits::OBJECTS_MAX;
-use crate::object::{CREATE, INIT};
+use crate::object::{CREATE, INIT, Interface};
 use crate::objects;
 use crate::protocol::{
     DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
 };
 use crate::value::{Arguments, Exception, Value};
+use crate::version::Version;
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
 /// has 0.
@@ -281,6 +282,15 @@ impl Machine {
         call: &Call,
         arguments: &Arguments,
     ) -> Result<Option<Result<Value, Exception>>, Outcome> {
+        // A watch that began under version 1 may still end.
+        if self.state.view.version >= Version::V2
+            && arguments.positional.first() != Some(&Value::Bool(false))
+            && !self.built_ins.sends_changes(&self.normalize(&call.object).class)
+        {
+            let class = self.interface_of(&call.object.class).map_or("", Interface::class_name);
+            let words = format!("{class} sends no changes, so it can't be watched");
+            return Ok(Some(Err(Exception::builtin("TypeError", words))));
+        }
         let object = self.object_id(&call.object).map_err(Outcome::Refused)?;
         let caller = Caller { session: call.session, thread: call.thread };
         let step = self.state.step;

@@ -70,6 +70,11 @@ impl BuiltIns {
         found.or_else(|| Some(self.fresh(class)?.describe())).unwrap_or_default()
     }
 
+    /// Whether objects of that class send changes. Those of hosted classes do.
+    pub(super) fn sends_changes(&self, class: &str) -> bool {
+        self.fresh(class).is_none_or(|object| object.sends_changes())
+    }
+
     /// Encodes all objects.
     pub(super) fn encode(&self) -> Vec<(ObjectId, Bytes)> {
         let default = self.default.iter().map(|object| (ObjectId(0), object.snapshot().into()));

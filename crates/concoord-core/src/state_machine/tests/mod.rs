@@ -433,8 +433,20 @@ fn semaphore_keeps_its_limit_while_a_permit_is_held() {
 
 /// An object that is watched before it exists keeps its id when it is created.
 #[test]
+fn watch_on_a_class_without_changes_is_refused() {
+    let mut harness = Harness::new();
+    harness.call(1, 1, &lock("a"), "__concoordwatch__");
+    let words = "Lock sends no changes, so it can't be watched";
+    let error = native::outcome_of(Err(crate::value::Exception::builtin("TypeError", words)));
+    assert_eq!(harness.replies(), [(1, 1, error)]);
+    assert_eq!(harness.machine.find(&lock("a")), None);
+}
+
+#[test]
 fn watched_object_can_be_created_later() {
     let mut harness = Harness::new();
+    // Only this version accepts the watch of a semaphore.
+    harness.machine.state.view.version = crate::version::Version::V1;
     let semaphore = ObjectName { class: objects::semaphore::CLASS.into(), name: "a".into() };
     harness.call(1, 1, &semaphore, "__concoordwatch__");
     let watched = harness.machine.find(&semaphore);
@@ -616,6 +628,8 @@ fn names_can_be_used_without_limit_if_their_objects_are_deleted() {
 #[test]
 fn unused_object_is_deleted() {
     let mut harness = Harness::new();
+    // Only this version accepts the watch of a lock.
+    harness.machine.state.view.version = crate::version::Version::V1;
     let is_there = |harness: &Harness| harness.machine.find(&lock("a")).is_some();
     harness.call(1, 1, &lock("a"), "acquire");
     harness.call(2, 1, &lock("a"), "acquire");
