@@ -160,6 +160,8 @@ impl Replica {
                 number: view.number + 1,
                 ..own
             };
+            let Base { machine, clock, .. } = &mut self.base;
+            machine.state.skip_lost_steps(clock.wall_ms().max(machine.state.time_ms));
             start = (backup.index, backup.term);
             object = backup.object;
         }
@@ -705,6 +707,9 @@ impl Replica {
         }
         self.snapshots.members_changed(index, &change, &self.base);
         self.membership.apply_change(change, &mut self.base);
+        // A replica that joins now must not depend on a later entry for this: it may continue alone
+        // before it applies one.
+        self.base.machine.state.skip_steps_lost_by_force();
         // Replicas that join or leave wait for the commit.
         self.base.consensus.followers_wait();
         self.view_changed();

@@ -191,6 +191,9 @@ impl Machine {
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), emit: &mut impl FnMut(Effect)) {
         self.term = term;
+        if term >= self.state.view.fork.term {
+            self.state.skip_steps_lost_by_force();
+        }
         self.state.idempotency_keys.expire(self.state.clock_ms);
         self.fire_due(index, emit);
     }

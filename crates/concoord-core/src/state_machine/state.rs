@@ -18,11 +18,18 @@ use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Snapshot, SnapshotSummary};
 use crate::error::RestoreError;
 use crate::session::{CallStatus, Sessions};
-use crate::version::Versions;
-use crate::view::View;
+use crate::version::{Version, Versions};
+use crate::view::{Cause, View};
 
 /// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
 const SKIPPED_MAX: usize = 64;
+
+/// Step numbers for each millisecond: more than a cluster can use. See [`State::skip_lost_steps`].
+const STEPS_PER_MS: u64 = 1000;
+
+/// Later times, from the year 2219 on, count as this one. So fencing tokens stay below 2^53, which
+/// all JSON parsers read exactly, also if a clock is wrong.
+const SKIP_MS_MAX: u64 = (7 << 50) / STEPS_PER_MS;
 
 /// The state of the state machine, without the objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +41,7 @@ pub(crate) struct State {
     pub(crate) time_ms: u64,
     /// The log time of the last entry.
     pub(crate) clock_ms: u64,
-    /// Number of steps so far.
+    /// The number of the last step.
     pub(super) step: u64,
     /// Number of calls that have ended.
     pub(crate) calls: u64,
@@ -129,6 +136,21 @@ impl State {
         let objects = built_ins.iter().map(|(_, object)| object.len() + 16).sum();
         let state = postcard::to_extend(&(self, built_ins), Vec::with_capacity(objects));
         state.expect("encoding into memory can't fail").into()
+    }
+
+    /// Continues with step numbers, and so with fencing tokens, that the cluster can't have reached
+    /// before that time. This state may lack steps whose tokens clients have received.
+    pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
+        self.step = self.step.max(time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS);
+    }
+
+    /// Skips the steps that an operator may have given up, by forcing a replica to continue alone.
+    /// Call it only after all entries of earlier terms: these must issue the same tokens as at the
+    /// former leader.
+    pub(crate) fn skip_steps_lost_by_force(&mut self) {
+        if self.view.fork.cause == Cause::Forced && self.view.version >= Version::V2 {
+            self.skip_lost_steps(self.view.fork.since_ms);
+        }
     }
 
     /// Returns the time of the last step.

@@ -1,6 +1,7 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
 mod keyed_calls;
+mod lost_steps;
 
 use std::time::Duration;
 

@@ -1,0 +1,50 @@
+//! Fencing tokens of a state that lacks steps of its cluster.
+
+use super::*;
+use crate::version::Version;
+
+const NOW_MS: u64 = 1_800_000_000_000;
+
+/// Acquires a new lock in an entry of that term.
+fn next_token(harness: &mut Harness, term: u64) -> i64 {
+    harness.term = term;
+    harness.call(1, harness.index, &lock(&harness.index.to_string()), "acquire");
+    token(&harness.replies()[0].2)
+}
+
+/// Returns a replica that continues alone from term 5 on.
+fn survivor(cause: Cause, version: Version) -> Harness {
+    let mut harness = Harness::new();
+    let member = Member::new(ReplicaId(1), ([127, 0, 0, 1], 14000).into());
+    let view = &mut harness.machine.state.view;
+    view.version = version;
+    view.go_solo(member, ForkPoint { cause, term: 5, since_ms: NOW_MS, id: 1 });
+    harness
+}
+
+#[test]
+fn tokens_after_force_solo_exceed_those_of_lost_entries() {
+    let (mut leader, mut forced) = (Harness::new(), survivor(Cause::Forced, Version::V2));
+    assert_eq!(next_token(&mut forced, 4), next_token(&mut leader, 4), "an entry of both logs");
+    let lost = (0..20).map(|_| next_token(&mut leader, 4)).max().unwrap();
+    let first = next_token(&mut forced, 6);
+    assert!(first > lost);
+    assert_eq!(next_token(&mut forced, 7), first + 1);
+}
+
+#[test]
+fn tokens_continue_after_a_proven_death_and_under_version_1() {
+    let expected = next_token(&mut Harness::new(), 6);
+    assert_eq!(next_token(&mut survivor(Cause::Proven, Version::V2), 6), expected);
+    assert_eq!(next_token(&mut survivor(Cause::Forced, Version::V1), 6), expected);
+}
+
+#[test]
+fn wrong_clock_neither_lowers_tokens_nor_raises_them_to_53_bits() {
+    let mut harness = Harness::new();
+    harness.machine.state.skip_lost_steps(u64::MAX);
+    let first = next_token(&mut harness, 1);
+    assert!(first < (1 << 53) - (1 << 49));
+    harness.machine.state.skip_lost_steps(0);
+    assert!(next_token(&mut harness, 1) > first);
+}
