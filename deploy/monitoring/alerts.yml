@@ -16,6 +16,11 @@ groups:
         expr: max(concoord_diverged_removals) > 0
         annotations:
           summary: "The object of a replica diverged: its log names the first call with another result"
+      - alert: ConcoordSnapshotFailing
+        expr: concoord_snapshot_failing == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} can't save its Python objects, so backups and joins fail: `concoord status` has the reason"
       - alert: ConcoordFrequentElections
         expr: max(increase(concoord_leader_changes_total[15m])) > 5
         for: 5m

@@ -956,10 +956,15 @@ impl Replica {
     pub fn status(&self) -> Status {
         // A witness has no state to compare.
         let digest = if self.base.is_witness() { 0 } else { self.base.machine.digest() };
-        Status { digest, ..self.status_without_digest() }
+        let mut status = Status { digest, ..self.status_without_digest() };
+        if let Some(reason) = self.snapshot_failure().filter(|_| status.ready) {
+            status.reason = format!("the state can't be saved: {reason}");
+        }
+        status
     }
 
-    /// Returns the status without the digest of the objects. It is fast however large they are.
+    /// Returns the status without the digest of the objects, and without the warning of a replica
+    /// that is ready. It is fast however large the objects are.
     #[must_use]
     pub fn status_without_digest(&self) -> Status {
         let reason = self.not_ready();
@@ -985,6 +990,31 @@ impl Replica {
             dns_status: String::new(),
             latencies: Vec::new(),
         }
+    }
+
+    /// Returns why the hosted objects could not be saved, if the last attempt has failed.
+    #[must_use]
+    pub fn snapshot_failure(&self) -> Option<&ExternalError> {
+        self.snapshots.failure()
+    }
+
+    /// Returns the last step up to which the worker has run all steps.
+    #[must_use]
+    pub fn last_run_step(&self) -> u64 {
+        self.base.machine.last_run()
+    }
+
+    /// Returns the step of an unfinished call in the worker. Unlike the call's number, the step is
+    /// the same after a restart.
+    #[must_use]
+    pub fn step_of(&self, number: u64) -> Option<u64> {
+        self.base.machine.step_of(number)
+    }
+
+    /// Returns the index of the last entry in the log.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        self.base.consensus.last_index()
     }
 
     /// Returns the name and the length of each queue, for metrics.

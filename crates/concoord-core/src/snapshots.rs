@@ -25,6 +25,12 @@
 //! after it. If no new snapshot is ready within [`FALLBACK_AFTER`], the leader sends this *fallback
 //! snapshot*. It also does so for a state without sets, if it still has the log after the fallback.
 //!
+//! # States that can't be saved
+//!
+//! If the worker fails to write its objects, the next attempt probably fails, too. So peers and the
+//! disk wait for a pause that doubles with each failure. The replica tries again after each pause,
+//! even if nobody needs a snapshot, so that [`Snapshots::failure`] ends when the state is repaired.
+//!
 //! # Examples
 //!
 //! `tests/golden` shows these cases message by message:
@@ -70,6 +76,12 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 /// attempt, also if the state can't be written.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The pause after the worker has failed to write its objects. It doubles with each further failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest such pause.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Default)]
 pub(crate) struct Snapshots {
     capture: Option<Capture>,
@@ -84,7 +96,15 @@ pub(crate) struct Snapshots {
     peer_waits_since: Option<Duration>,
     /// Whether an upgrade was committed since the last capture began.
     is_code_outdated: bool,
+    failure: Option<Failure>,
     witness_log: WitnessLog,
+}
+
+/// The worker's last attempt to write its objects has failed.
+struct Failure {
+    reason: ExternalError,
+    at: Duration,
+    pause: Duration,
 }
 
 /// A snapshot whose hosted objects the worker is writing.
@@ -187,6 +207,7 @@ impl Snapshots {
         let position = SnapshotPosition::of(snapshot, base.view());
         self.set_fallback(Some((position, snapshot.clone())), base);
         self.discard();
+        self.failure = None;
     }
 
     /// A witness continues from that membership-only snapshot, from the leader or from the disk.
@@ -219,6 +240,17 @@ impl Snapshots {
             base.consensus.abandon_snapshot();
         }
         self.is_code_outdated = true;
+        self.failure = None;
+    }
+
+    /// Returns why the worker could not write its objects, if its last attempt has failed.
+    pub(crate) fn failure(&self) -> Option<&ExternalError> {
+        self.failure.as_ref().map(|failure| &failure.reason)
+    }
+
+    /// Whether the pause after a failure has not ended.
+    fn is_pausing(&self, base: &Base) -> bool {
+        self.failure.as_ref().is_some_and(|failure| base.now() < failure.at + failure.pause)
     }
 
     /// Starts a snapshot if a peer, the disk or a client needs one. `is_valid`: this replica has
@@ -248,8 +280,12 @@ impl Snapshots {
         // During an upgrade, snapshots for the disk and for backups wait. A peer still gets one,
         // since the quorum may need that peer.
         let is_outdated = self.is_code_outdated && !self.schedule.is_saving;
-        let is_wanted = is_outdated || self.is_save_due(base) || !self.backups.is_empty();
-        let is_needed = has_peer_asked || is_wanted && base.machine.pending_upgrade().is_none();
+        // A backup does not wait for the pause after a failure: its client gets the reason.
+        let is_pausing = self.is_pausing(base);
+        let is_due = is_outdated || self.is_save_due(base) || self.failure.is_some();
+        let is_wanted = is_due && !is_pausing || !self.backups.is_empty();
+        let is_needed =
+            has_peer_asked && !is_pausing || is_wanted && base.machine.pending_upgrade().is_none();
         if is_needed && is_valid && self.capture.is_none() {
             // With sets, all replicas must capture the state at the same index.
             if self.has_sets(base) {
@@ -298,13 +334,18 @@ impl Snapshots {
         (save || !base.config().member.durable) && std::mem::take(&mut self.is_code_outdated)
     }
 
-    /// The worker has written its objects, or failed to.
+    /// The worker has written its objects, or failed to. The server may have requested that itself.
     pub(crate) fn handle_worker_snapshot(
         &mut self,
         number: u64,
         result: Result<Bytes, ExternalError>,
         base: &mut Base,
     ) {
+        let last_pause = self.failure.take().map(|failure| failure.pause);
+        if let Err(reason) = &result {
+            let pause = last_pause.map_or(RETRY_PAUSE, |pause| RETRY_PAUSE_MAX.min(2 * pause));
+            self.failure = Some(Failure { reason: reason.clone(), at: base.now(), pause });
+        }
         // The capture may have been discarded, and another one begun since.
         let capture = self.capture.take_if(|capture| capture.number == number);
         let Some(capture) = capture else { return };
@@ -484,7 +525,7 @@ impl Snapshots {
 
     /// While there is a quorum, replaces a checkpoint that is missing or whose log has grown long.
     pub(crate) fn renew_checkpoint(&mut self, base: &Base) {
-        if !self.has_sets(base) || !base.consensus.is_leader() {
+        if !self.has_sets(base) || !base.consensus.is_leader() || self.is_pausing(base) {
             return;
         }
         // The last attempt may have failed: don't stop the calls again at once.

@@ -474,6 +474,11 @@ impl Machine {
         self.hosted.get(&number).map(|hosted| hosted.call)
     }
 
+    /// Returns the step of the unfinished call with that number in the worker.
+    pub(crate) fn step_of(&self, number: u64) -> Option<u64> {
+        self.hosted.get(&number).map(|hosted| hosted.step)
+    }
+
     /// Returns how a call ended here.
     pub(crate) fn call_status(&self, call: CallId) -> CallStatus {
         if self.unfinished_steps().any(|hosted| hosted.call == call) {

@@ -45,3 +45,14 @@ class WronglyReadOnly:
     def increment(self) -> int:
         self.count += 1
         return self.count
+
+
+class Unsavable:
+    def __init__(self) -> None:
+        self.function: object = None
+
+    def store_lambda(self) -> None:
+        self.function = lambda: None
+
+    def repair(self) -> None:
+        self.function = None

@@ -444,7 +444,7 @@ impl Journal {
                 if is_awaited && self.requests.state_request(self.last_export).is_none() {
                     self.request_export();
                 }
-                (number < OWN_SNAPSHOTS).then_some(Event::Snapshot(number, Ok(bytes)))
+                Some(Event::Snapshot(number, Ok(bytes)))
             }
             Err(reason) => self.state_not_saved(number, reason),
         }
@@ -458,11 +458,10 @@ impl Journal {
         self.own_snapshot_ended(number);
         self.limit_factor = self.limit_factor.saturating_mul(2);
         self.requests.remove_snapshot(number);
-        if number < OWN_SNAPSHOTS {
-            return Some(Event::Snapshot(number, Err(reason.into())));
+        if number >= OWN_SNAPSHOTS {
+            tracing::warn!("the object's state can't be saved: {reason}");
         }
-        tracing::warn!("the object's state can't be saved: {reason}");
-        None
+        Some(Event::Snapshot(number, Err(reason.into())))
     }
 
     /// Returns how long the current request may still take; `None` if the worker is idle.

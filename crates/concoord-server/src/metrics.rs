@@ -150,6 +150,9 @@ impl Metrics {
         let help = "Terms in which this replica has seen a leader.";
         to.counter("concoord_leader_changes_total", help, turns.leader_changes);
 
+        let help = "1 if this replica's last attempt to save the hosted objects has failed.";
+        to.gauge("concoord_snapshot_failing", help, u8::from(self.replica.is_snapshot_failing()));
+
         to.header("gauge", "concoord_queue_length", "Commands, entries or calls in a queue.");
         for (queue, length) in self.replica.queue_lengths() {
             to.sample("concoord_queue_length", &[("queue", queue)], length);

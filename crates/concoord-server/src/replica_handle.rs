@@ -58,6 +58,10 @@ impl ReplicaHandle {
         self.replica.borrow().queue_lengths()
     }
 
+    pub(crate) fn is_snapshot_failing(&self) -> bool {
+        self.replica.borrow().snapshot_failure().is_some()
+    }
+
     pub(crate) fn revoked_at(&self, client_name: &str) -> Option<Timestamp> {
         self.replica.borrow().revoked_at(client_name).map(timestamp)
     }

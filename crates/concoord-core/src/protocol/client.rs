@@ -249,7 +249,8 @@ pub struct Status {
     /// Whether calls are answered now: the replica has contact with a leader that has a quorum. For
     /// a witness: whether it votes and follows a leader.
     pub ready: bool,
-    /// The reason why it is not ready, for operators; empty if it is.
+    /// The reason why it is not ready, for operators. If it is ready, this is empty, or says why
+    /// its state can't be saved.
     pub reason: String,
     /// Milliseconds since the replica started.
     pub uptime_ms: u64,

@@ -704,3 +704,30 @@ fn newcomer_is_added_once_it_answers_at_its_address() {
     harness.step(answers(&newcomer));
     assert_eq!(members(&harness), 2);
 }
+
+#[test]
+fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
+    let mut harness = Harness::new(1);
+    harness.step(Event::Request(ConnectionId(1), Request::Backup));
+    let mut attempts = Vec::new();
+    while attempts.len() < 8 {
+        if let Some(number) = harness.snapshots.pop() {
+            attempts.push(harness.now);
+            harness.step(Event::Snapshot(number, Err("a lambda".into())));
+        }
+        harness.advance(TICK);
+        assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
+    }
+    let pauses: Vec<u64> = attempts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect();
+    assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
+    let status = harness.replica.status();
+    assert_eq!((status.ready, &*status.reason), (true, "the state can't be saved: a lambda"));
+
+    // A backup does not wait for the pause, and its success ends the report.
+    harness.step(Event::Request(ConnectionId(1), Request::Backup));
+    let number = harness.snapshots.pop().expect("the worker is asked at once");
+    harness.step(Event::Snapshot(number, Ok(Bytes::new())));
+    assert_eq!(harness.replica.status().reason, "");
+    harness.advance(Duration::from_secs(40));
+    assert_eq!(harness.snapshots, [0; 0]);
+}

@@ -85,8 +85,9 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
     assert_eq!(journal.requests.unfinished_snapshot(), Some(OWN_SNAPSHOTS + 1));
     journal.add(apply(last + 1));
     assert_eq!(send(&mut journal), 1);
-    // The snapshot is not for the core.
-    assert!(journal.receive_state(OWN_SNAPSHOTS + 1, Ok(state(false))).is_none());
+    // The core has not requested this number. It only learns that the state can be saved.
+    let saved = journal.receive_state(OWN_SNAPSHOTS + 1, Ok(state(false)));
+    assert!(matches!(saved, Some(Event::Snapshot(number, Ok(_))) if number > OWN_SNAPSHOTS));
     assert_eq!(journal.requests, only_sent(last + 1));
     journal.receive(done(last + 1), Instant::now()).unwrap();
     journal.worker_ended();
