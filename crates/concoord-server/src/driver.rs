@@ -34,6 +34,7 @@ use crate::dns_publishers::DnsPublishers;
 use crate::endpoint::Endpoint;
 use crate::fail_point::{before_action, maybe_abort};
 use crate::inbox::Inbox;
+use crate::journal::CrashRecord;
 use crate::local_code;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -188,6 +189,13 @@ impl Disk {
         }
     }
 
+    /// Opens the record of calls that kill the replica. Without a data folder, it records nothing.
+    fn crash_record(&self, replica: &Replica) -> CrashRecord {
+        let Some(storage) = &self.0 else { return CrashRecord::default() };
+        let boot = concoord_os::own_identity().map(|process| process.boot).unwrap_or_default();
+        CrashRecord::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
+    }
+
     fn storage(&self) -> &Storage {
         self.0.as_ref().expect("only a durable replica asks for this")
     }
@@ -217,6 +225,7 @@ struct Driver {
     peers: Peers,
     processes: ProcessWatch,
     workers: WorkerSwitch,
+    crash_record: Rc<RefCell<CrashRecord>>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,
@@ -282,6 +291,8 @@ impl Driver {
             disk.describe(&replica);
         }
 
+        let crash_record = Rc::new(RefCell::new(disk.crash_record(&replica)));
+        let spec = config.object.worker.clone();
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
         let metrics = Rc::new(Metrics::new(handle.clone()));
@@ -294,7 +305,8 @@ impl Driver {
             clients,
             peers,
             processes: ProcessWatch::new(process, inbox.clone()),
-            workers: WorkerSwitch::new(config.object.worker.clone(), inbox.clone(), worker),
+            workers: WorkerSwitch::new(spec, inbox.clone(), worker, Rc::clone(&crash_record)),
+            crash_record,
             local_code,
             inbox,
             dns: Rc::clone(&endpoint.dns),
@@ -424,6 +436,9 @@ impl Driver {
         let now = self.started.elapsed();
         replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
+        if !replica.code().interfaces.is_empty() {
+            self.crash_record.borrow_mut().record_progress(replica.last_run_step(), start);
+        }
         replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
     }
 
@@ -440,7 +455,11 @@ impl Driver {
             Action::Answer(connection, answer) => self.clients.answer(connection, answer),
             Action::Send(to, message) => self.peers.send(to, message),
             Action::HangUp(peer) => self.peers.hang_up(peer),
-            Action::Worker(action) => self.workers.request(action),
+            Action::Worker(action) => {
+                let step_of = |number| self.replica.borrow().step_of(number);
+                self.crash_record.borrow_mut().examine(&action, step_of);
+                self.workers.request(action);
+            }
             Action::Contacts => self.peers.follow(&self.replica.borrow().contacts()),
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot);

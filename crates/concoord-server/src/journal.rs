@@ -21,14 +21,19 @@
 //!
 //! - A call crashes the worker: the new worker runs the unanswered calls one by one. If two workers
 //!   in a row crash at the same call, the journal reports it ([`Event::CallCrashed`]).
+//! - A call kills the replica, too: `crash_record` finds it across restarts.
 //! - Workers crash repeatedly while they save or restore a state: the snapshot or the restore fails.
 
+mod crash_file;
+mod crash_record;
 mod requests;
 #[cfg(test)]
 mod tests;
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -38,7 +43,8 @@ use concoord_core::replica::{Event, WorkerAction};
 use concoord_core::version::Version;
 use tokio::sync::oneshot;
 
-use self::requests::{Requests, calls_of, state_number};
+pub(crate) use self::crash_record::CrashRecord;
+use self::requests::{Requests, state_number};
 
 /// Snapshots of the journal are numbered from here. Those of the core have smaller numbers.
 const OWN_SNAPSHOTS: u64 = 1 << 63;
@@ -67,6 +73,10 @@ pub(crate) struct Journal {
     /// The first unanswered call at the last crash. If the next worker crashes while it runs this
     /// call alone, the call is the cause.
     prime_suspect: Option<u64>,
+    /// The suspects from before the last restart. The journals of all versions of the code share it.
+    record: Rc<RefCell<CrashRecord>>,
+    /// The last culprit of that record that was reported.
+    reported: u64,
     /// Whether the core waits for [`Event::Restored`].
     is_restoring: bool,
     /// The number of the last snapshot that the journal requested itself.
@@ -159,6 +169,10 @@ impl Journal {
             limit_factor: 1,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn set_crash_record(&mut self, record: Rc<RefCell<CrashRecord>>) {
+        self.record = record;
     }
 
     /// Starts the journal of a worker that has this state already.
@@ -297,14 +311,33 @@ impl Journal {
             return NextMessage::SaveState(request, number);
         }
         let read = matches!(request, ToWorker::Read { .. });
-        let last = calls_of(request).last().map(|call| call.number);
-        let alone = self.suspects.as_ref().is_some_and(|suspects| Some(*suspects.start()) <= last);
-        if alone && !self.progress.awaited.is_empty() {
+        let unsent = self.requests.unsent_calls().expect("all other requests have calls");
+        let alone = self.suspects.as_ref().is_some_and(|suspects| suspects.start() <= unsent.end())
+            || self.record.borrow().has_suspect(unsent);
+        if alone && (!self.progress.awaited.is_empty() || self.next_culprit().is_some()) {
             return NextMessage::Nothing;
         }
         let (first, last) = self.requests.write_calls(alone, to);
+        if alone && !self.requests.is_skipped(first) {
+            self.record.borrow_mut().begin(first);
+        }
         self.expect(Awaited::Calls { first, last, read, alone }, now);
         NextMessage::Frame
+    }
+
+    /// Returns the next call if it must not run, because it has killed earlier processes.
+    fn next_culprit(&self) -> Option<u64> {
+        let next = *self.requests.unsent_calls()?.start();
+        (self.record.borrow().is_culprit(next) && !self.requests.is_skipped(next)).then_some(next)
+    }
+
+    /// Returns an event for the core if the worker is idle, and its next call must not run. Call it
+    /// when there is nothing to send.
+    pub(crate) fn report_culprit(&mut self) -> Option<Event> {
+        let is_idle = self.progress.awaited.is_empty() && !self.failed;
+        let number = self.next_culprit().filter(|number| is_idle && *number > self.reported)?;
+        self.reported = number;
+        self.blame(number)
     }
 
     /// Remembers that the worker owes an answer. Its time starts now if it has nothing else to do.
@@ -388,6 +421,7 @@ impl Journal {
                     }
                     self.progress.awaited.pop_front();
                 }
+                self.record.borrow_mut().end(number);
                 // All suspects have run.
                 self.suspects.take_if(|suspects| *suspects.end() <= number);
             }
@@ -513,6 +547,7 @@ impl Journal {
         let progress = std::mem::take(&mut self.progress);
         let unfinished_snapshot = self.requests.unfinished_snapshot();
         self.requests.rewind();
+        self.record.borrow_mut().worker_ended();
         if progress.is_invalid || self.failed {
             return None;
         }
@@ -521,7 +556,9 @@ impl Journal {
             // `None` if the journal no longer has the call, because a state was restored since.
             let suspect = self.requests.first_call(&(first..=last))?;
             if alone && self.prime_suspect == Some(suspect) {
-                return self.call_failed(suspect);
+                let event = self.blame(suspect);
+                self.failed = matches!(event, Some(Event::CallCrashed(_)));
+                return event;
             }
             self.add_suspects(suspect, &progress);
             return None;
@@ -566,15 +603,14 @@ impl Journal {
         });
     }
 
-    /// Handles a call that crashed two workers in a row, the second time when it ran alone.
-    fn call_failed(&mut self, number: u64) -> Option<Event> {
+    /// Handles a call that is known to crash workers.
+    fn blame(&mut self, number: u64) -> Option<Event> {
         if self.requests.is_read(number)? {
             // A read does not change the state, so this replica can refuse it alone.
             self.requests.skip(number);
             return Some(self.crash_event(number));
         }
         // All replicas must skip the call, so the core has to decide it.
-        self.failed = true;
         Some(Event::CallCrashed(number))
     }
 }

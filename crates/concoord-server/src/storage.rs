@@ -39,7 +39,7 @@ use concoord_core::durable::{Persist, Recovered, Snapshot};
 use concoord_core::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use self::data_folder::{DataFolder, Identity};
+use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
 pub(crate) use self::data_folder::{is_unlocked, was_rebuilt};
 use self::discard::delete_discarded;
 use self::log_writer::{LogWriter, ToLogWriter};
@@ -191,6 +191,11 @@ impl Storage {
     /// The path of the folder.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// The path of the file in which the replica records calls that kill it.
+    pub(crate) fn crash_record(&self) -> PathBuf {
+        self.path().join(CRASH_RECORD)
     }
 
     /// Members of the cluster that the replica must join again, if it discarded its state.

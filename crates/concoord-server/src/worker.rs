@@ -33,7 +33,7 @@ use crate::config::WorkerSpec;
 use crate::connection::Reader;
 use crate::fail_point::{before_worker_event, maybe_abort};
 use crate::inbox::Inbox;
-use crate::journal::{Journal, NextMessage};
+use crate::journal::{CrashRecord, Journal, NextMessage};
 use crate::task::Task;
 
 /// Size of the buffer after which it is written to the worker.
@@ -118,6 +118,11 @@ impl Worker {
         let host = Host::new(spec, code, inbox);
         host.journal.borrow_mut().start_from(state);
         Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
+    }
+
+    /// Passes the record to the journal. Call it before the first request.
+    pub(crate) fn set_crash_record(&self, record: &Rc<RefCell<CrashRecord>>) {
+        self.host.journal.borrow_mut().set_crash_record(Rc::clone(record));
     }
 
     pub(crate) fn code(&self) -> &Arc<Code> {
@@ -225,7 +230,11 @@ impl Host {
                 continue;
             }
             if next == NextMessage::Nothing && out.is_empty() {
-                self.changed.notified().await;
+                let culprit = self.journal.borrow_mut().report_culprit();
+                match culprit {
+                    Some(event) => self.deliver(Some(event)),
+                    None => self.changed.notified().await,
+                }
                 continue;
             }
             if let Err(error) = send(next, &mut out, writer, states).await {

@@ -7,7 +7,7 @@
 //! A replica that lags or replays its log may apply the commit before its own migration has ended.
 //! The requests after the commit then wait here.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use tokio::time::sleep;
 
 use crate::config::WorkerSpec;
 use crate::inbox::Inbox;
+use crate::journal::CrashRecord;
 use crate::task::Task;
 use crate::worker::{MigratedProcess, Worker};
 
@@ -33,6 +34,7 @@ const REASON_CHARS_MAX: usize = 8 << 10;
 pub(crate) struct WorkerSwitch {
     spec: WorkerSpec,
     inbox: Inbox,
+    crash_record: Rc<RefCell<CrashRecord>>,
     /// `None` if the replica has no hosted classes, or no code yet.
     current: Option<Rc<Worker>>,
     next: Option<NextWorker>,
@@ -53,8 +55,14 @@ struct MigrationProgress {
 }
 
 impl WorkerSwitch {
-    pub(crate) fn new(spec: WorkerSpec, inbox: Inbox, worker: Option<Worker>) -> Self {
-        Self { spec, inbox, current: worker.map(Rc::new), next: None, waiting: VecDeque::new() }
+    pub(crate) fn new(
+        spec: WorkerSpec,
+        inbox: Inbox,
+        worker: Option<Worker>,
+        crash_record: Rc<RefCell<CrashRecord>>,
+    ) -> Self {
+        let current = worker.inspect(|worker| worker.set_crash_record(&crash_record)).map(Rc::new);
+        Self { spec, inbox, crash_record, current, next: None, waiting: VecDeque::new() }
     }
 
     /// Performs a request of the core. The answer is delivered as an event.
@@ -153,6 +161,7 @@ impl WorkerSwitch {
     }
 
     fn replace(&mut self, worker: Worker) {
+        worker.set_crash_record(&self.crash_record);
         // The core does not repeat reads, so the new worker takes over the unanswered ones.
         for read in self.current.iter().flat_map(|old| old.reads()) {
             worker.request(read);

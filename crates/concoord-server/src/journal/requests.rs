@@ -54,6 +54,12 @@ impl Requests {
         self.all.get(self.sent)
     }
 
+    /// Returns the numbers of the calls in the next request that the worker has not received.
+    pub(super) fn unsent_calls(&self) -> Option<RangeInclusive<u64>> {
+        let calls = calls_of(self.next()?);
+        Some(calls.get(self.calls_sent)?.number..=calls.last()?.number)
+    }
+
     /// Records that the worker has received the next request.
     pub(super) fn mark_next_sent(&mut self) {
         self.sent += 1;
@@ -127,8 +133,8 @@ impl Requests {
     pub(super) fn skip(&mut self, number: u64) -> Option<bool> {
         let at = self.all.iter().rposition(|request| has_call(request, number))?;
         self.skipped.insert(number);
-        // If the worker has received any part of the request, it may have run the call.
-        Some(at < self.sent || at == self.sent && self.calls_sent > 0)
+        let is_unsent = self.unsent_calls().is_some_and(|unsent| unsent.contains(&number));
+        Some(at <= self.sent && !is_unsent)
     }
 
     pub(super) fn is_skipped(&self, number: u64) -> bool {

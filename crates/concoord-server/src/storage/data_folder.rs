@@ -20,6 +20,9 @@ const FORMAT: u32 = 3;
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
 
 const LOCK: &str = "lock";
+/// Release 2.0 refuses a folder with an unknown file. It takes this name for that of an unfinished
+/// file, and deletes it.
+pub(super) const CRASH_RECORD: &str = "lock.tmp";
 const IDENTITY: &str = "identity";
 const LOG: &str = "log-";
 const SNAPSHOT: &str = "snapshot-";
@@ -325,6 +328,9 @@ fn move_file(file: &Path, folder: &Path) -> io::Result<()> {
 impl Content {
     /// Adds a file. Returns whether a replica writes files with this name.
     fn add(&mut self, folder: &Path, name: &str) -> bool {
+        if name == CRASH_RECORD {
+            return true;
+        }
         if let Some(whole) = name.strip_suffix(".tmp") {
             let is_ours = Self::default().add(folder, whole);
             self.temporary.push(folder.join(name));

@@ -1,9 +1,11 @@
 //! Tests of the journal without a worker.
 
+mod restarts;
+
 use concoord_core::call::{CallId, SessionId};
 use concoord_core::protocol::{HostedCall, SKIPPED, read_message, take_frame};
 
-use super::requests::JOURNAL_CALLS_MAX;
+use super::requests::{JOURNAL_CALLS_MAX, calls_of};
 use super::*;
 
 #[test]

@@ -1,0 +1,33 @@
+"""A class whose methods pretend to take all memory."""
+
+from __future__ import annotations
+
+import os
+
+import concoord
+
+
+class Hungry:
+    def __init__(self) -> None:
+        self.steps = 0
+
+    def step(self) -> int:
+        self.steps += 1
+        return self.steps
+
+    def eat(self) -> None:
+        self.steps += 1
+        self.look()
+
+    def eat_later(self) -> None:
+        concoord.call_later(0.2, "eat")
+
+    @concoord.readonly
+    def look(self) -> None:
+        print(f"worker {os.getpid()} is hungry", flush=True)
+        while True:
+            pass
+
+    @concoord.readonly
+    def pid(self) -> int:
+        return os.getpid()

@@ -1,0 +1,259 @@
+//! Calls that kill the replica together with its worker.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use concoord_core::view::ReplicaId;
+use concoord_test::Random;
+use tempfile::TempDir;
+
+use super::*;
+
+/// Each entry has this number of steps.
+const ENTRY_STEPS: u64 = 3;
+
+/// The data folder of a replica, whose log has the steps from 1 to `steps`.
+struct Folder {
+    path: TempDir,
+    replica: ReplicaId,
+    boot: u64,
+    steps: u64,
+    /// The steps that an entry skips, of which the replica knows that it is committed.
+    skipped: BTreeSet<u64>,
+    starts: u64,
+}
+
+/// Why a process has stopped to run calls.
+#[derive(Debug, PartialEq, Eq)]
+enum End {
+    /// It was killed while the worker had this step.
+    Killed(u64),
+    Reported(u64),
+    Idle,
+}
+
+struct Process {
+    journal: Journal,
+    /// Added to a step, this is the number of its call. It differs in each process.
+    offset: u64,
+    frames: u64,
+}
+
+impl Folder {
+    /// The first process has created the record, and was killed.
+    fn new(steps: u64) -> Self {
+        let path = tempfile::tempdir().unwrap();
+        let (replica, skipped) = (ReplicaId(1), BTreeSet::new());
+        let mut this = Self { path, replica, boot: 0, steps, skipped, starts: 0 };
+        this.start();
+        this
+    }
+
+    fn file(&self) -> std::path::PathBuf {
+        self.path.path().join("record")
+    }
+
+    /// Starts a process, which replays the log.
+    fn start(&mut self) -> Process {
+        self.starts += 1;
+        let entries = self.steps.div_ceil(ENTRY_STEPS);
+        let record = CrashRecord::open(&self.file(), self.replica, self.boot.to_string(), entries);
+        let mut journal = Journal::new(MINUTE, MINUTE);
+        journal.set_crash_record(Rc::new(RefCell::new(record)));
+        let mut process = Process { journal, offset: 1000 * self.starts, frames: 0 };
+        let steps: Vec<u64> = (1..=self.steps).collect();
+        for (index, steps) in (1..).zip(steps.chunks(ENTRY_STEPS as usize)) {
+            process.apply(index, steps);
+        }
+        for step in &self.skipped {
+            process.add(WorkerAction::Skip(process.offset + step));
+        }
+        process
+    }
+}
+
+impl Process {
+    fn add(&mut self, action: WorkerAction) {
+        self.journal.record.borrow_mut().examine(&action, |number| Some(number - self.offset));
+        self.journal.add(action);
+    }
+
+    fn call(&self, step: u64) -> HostedCall {
+        let call = CallId { session: SessionId(1), sequence: step };
+        let number = self.offset + step;
+        HostedCall { number, call, method: "add".into(), ..HostedCall::default() }
+    }
+
+    fn apply(&mut self, index: u64, steps: &[u64]) {
+        let calls = steps.iter().map(|step| self.call(*step)).collect();
+        let version = Version::V2;
+        self.add(WorkerAction::Apply { index, time_ms: 0, clock_ms: 0, version, calls });
+    }
+
+    fn read(&mut self, sequence: u64) {
+        let calls = vec![self.call(sequence)];
+        self.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls });
+    }
+
+    /// Runs calls until `kills` returns true for one.
+    fn run(&mut self, mut kills: impl FnMut(u64) -> bool) -> End {
+        loop {
+            let mut to = BytesMut::new();
+            if self.journal.send(Instant::now(), &mut to) == NextMessage::Nothing {
+                return match self.journal.report_culprit() {
+                    Some(Event::CallCrashed(number)) => End::Reported(number - self.offset),
+                    Some(Event::Done(done, _)) => End::Reported(done[0].number() - self.offset),
+                    _ => End::Idle,
+                };
+            }
+            self.frames += 1;
+            let frame = take_frame(&mut to, 1 << 20).unwrap().unwrap();
+            for call in calls_of(&read_message(&frame).unwrap()) {
+                if call.method != SKIPPED && kills(call.number - self.offset) {
+                    return End::Killed(call.number - self.offset);
+                }
+                self.journal.receive(done(call.number), Instant::now()).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn call_that_kills_the_replica_is_reported_and_never_runs_again() {
+    let mut folder = Folder::new(9);
+    assert_eq!(folder.start().run(|step| step == 5), End::Killed(5));
+    assert_eq!(folder.start().run(|step| step == 5), End::Killed(5));
+    let mut process = folder.start();
+    assert_eq!(process.run(|step| step == 5), End::Reported(5));
+    assert_eq!(process.run(|_| true), End::Idle, "it waits for the log, and reports once");
+    process.add(WorkerAction::Skip(process.offset + 5));
+    assert!(!process.journal.is_invalid(), "the worker has not run the call");
+    assert_eq!(process.run(|step| step == 5), End::Idle);
+    // The next process does not know that the skip is committed.
+    assert_eq!(folder.start().run(|step| step == 5), End::Reported(5));
+}
+
+#[test]
+fn death_of_the_worker_shortly_before_the_replica_is_one_strike() {
+    let mut folder = Folder::new(9);
+    for _ in 0..2 {
+        let mut process = folder.start();
+        assert_eq!(process.run(|step| step == 5), End::Killed(5));
+        process.journal.worker_ended();
+        // A new worker repeats the first steps until the replica is stopped.
+        assert_eq!(process.run(|step| step == 2), End::Killed(2));
+    }
+    assert_eq!(folder.start().run(|step| step == 5), End::Reported(5));
+}
+
+#[test]
+fn call_that_only_other_replicas_have_found_does_not_run_after_a_restart() {
+    let mut folder = Folder::new(9);
+    folder.skipped.insert(5);
+    assert_eq!(folder.start().run(|step| step == 5), End::Idle);
+    folder.skipped.clear();
+    assert_eq!(folder.start().run(|step| step == 5), End::Reported(5));
+}
+
+#[test]
+fn read_that_kills_the_replica_is_refused_when_its_client_repeats_it() {
+    let mut folder = Folder::new(2);
+    for end in [End::Killed(7), End::Killed(7), End::Reported(7)] {
+        let mut process = folder.start();
+        process.read(7);
+        assert_eq!(process.run(|step| step == 7), end);
+    }
+    let mut process = folder.start();
+    process.read(8);
+    assert_eq!(process.run(|step| step == 8), End::Killed(8), "another read runs");
+}
+
+#[test]
+fn finished_step_is_never_blamed_and_is_replayed_in_batches() {
+    let mut folder = Folder::new(9);
+    let process = folder.start();
+    let before = fs::read(folder.file()).unwrap();
+    process.journal.record.borrow_mut().record_progress(9, Instant::now());
+    concoord_test::until("it is written", || fs::read(folder.file()).unwrap() != before);
+    for _ in 0..5 {
+        assert_eq!(folder.start().run(|step| step == 9), End::Killed(9));
+    }
+    let mut process = folder.start();
+    assert_eq!((process.run(|_| false), process.frames), (End::Idle, 3));
+}
+
+#[test]
+fn new_calls_run_in_batches_and_write_nothing() {
+    let mut folder = Folder::new(3);
+    let mut process = folder.start();
+    assert_eq!((process.run(|_| false), process.frames), (End::Idle, 3));
+    fs::write(folder.file(), "").unwrap();
+    process.apply(2, &[4, 5, 6]);
+    assert_eq!((process.run(|_| false), process.frames), (End::Idle, 4));
+    assert_eq!(fs::read(folder.file()).unwrap(), b"");
+}
+
+#[test]
+fn power_failures_blame_no_call() {
+    let mut folder = Folder::new(9);
+    for _ in 0..5 {
+        folder.boot += 1;
+        assert_eq!(folder.start().run(|step| step == 5), End::Killed(5));
+    }
+}
+
+#[test]
+fn damaged_record_and_that_of_another_replica_are_ignored() {
+    let mut folder = Folder::new(9);
+    for _ in 0..2 {
+        folder.start().run(|step| step == 5);
+    }
+    let whole = fs::read(folder.file()).unwrap();
+    let line = whole[64..].iter().position(|byte| *byte == b'\n').unwrap();
+    for at in 64..64 + line {
+        let mut changed = whole.clone();
+        changed[at] ^= 1;
+        for bytes in [&changed[..], &whole[..at]] {
+            fs::write(folder.file(), bytes).unwrap();
+            assert_eq!(folder.start().run(|_| false), End::Idle, "byte {at}");
+        }
+    }
+    fs::write(folder.file(), whole).unwrap();
+    folder.replica = ReplicaId(2);
+    assert_eq!(folder.start().run(|_| false), End::Idle);
+}
+
+/// Other crashes hit any step, but no unfinished one twice.
+#[test]
+fn exactly_the_deadly_steps_are_skipped_among_other_crashes() {
+    for seed in 0..200 {
+        let mut random = Random::new(seed);
+        let mut folder = Folder::new(30);
+        let deadly: BTreeSet<u64> = (0..seed % 4).map(|_| 1 + random.below(30)).collect();
+        let (mut hit, mut reported) = (BTreeSet::new(), BTreeSet::new());
+        let mut process = folder.start();
+        loop {
+            let kills = |step| deadly.contains(&step) || random.chance(12) && hit.insert(step);
+            match process.run(kills) {
+                End::Idle => break,
+                End::Reported(step) => {
+                    reported.insert(step);
+                    if random.chance(50) {
+                        folder.skipped.insert(step);
+                    }
+                    process.add(WorkerAction::Skip(process.offset + step));
+                }
+                End::Killed(_) => {
+                    match random.below(4) {
+                        0 => folder.boot += 1,
+                        1 => drop(process.journal.worker_ended()),
+                        _ => {}
+                    }
+                    process = folder.start();
+                }
+            }
+            assert!(folder.starts < 80, "seed {seed}");
+        }
+        assert_eq!(reported, deadly, "seed {seed}");
+    }
+}
