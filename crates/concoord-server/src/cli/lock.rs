@@ -262,7 +262,7 @@ async fn run_under(
     let mut is_watched = true;
     loop {
         let received = tokio::select! {
-            code = command.ended() => return code.map(Some),
+            code = command.ended() => return Ok(Some(code)),
             received = signals.next() => Some(received),
             () = &mut lost, if is_watched => None,
         };

@@ -12,19 +12,22 @@
 //!   process.)
 //! - If the supervisor is killed, the first process ends the command.
 //! - Both track their descendants, so that they also find those whose parents have ended.
+//!   They adopt these processes, and reap them.
 //!
 //! Only if both are killed at the same time does the command continue.
 
+mod reaper;
+
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use concoord_os::{descendants, signal_on_parent_death, track_descendants};
+use concoord_os::{descendants, signal_on_parent_death};
 use rustix::process::{Pid, Signal, getpid, getppid};
-use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
+use self::reaper::Reaper;
 use super::exit::{Exit, Failure};
 use super::output::note;
 use super::signals::{Received, Signals, send};
@@ -63,15 +66,11 @@ pub(super) fn run(options: &Options) -> Result<u8, Failure> {
             return Ok(Exit::Lost as u8);
         }
         let (program, arguments) = options.command.split_first().expect("a command is required");
-        let mut command = tracked(program)
-            .args(arguments)
-            .kill_on_drop(true)
-            .spawn()
+        let mut command = Reaper::spawn(Command::new(program).args(arguments))
             .map_err(|error| not_run(program, &error))?;
         loop {
             tokio::select! {
                 status = command.wait() => {
-                    let status = status.map_err(Failure::failed)?;
                     if status.signal().is_some() {
                         // If a signal ends a shell, its child processes continue.
                         end(&mut command, &[], options.grace).await;
@@ -86,21 +85,12 @@ pub(super) fn run(options: &Options) -> Result<u8, Failure> {
                         return Ok(Exit::Lost as u8);
                     }
                     if !received.is_job_control() {
-                        received.pass_on(pid_of(&command));
+                        received.pass_on(command.pid());
                     }
                 }
             }
         }
     })
-}
-
-/// Returns a command whose descendants this process can find.
-fn tracked(program: &OsStr) -> Command {
-    let mut command = Command::new(program);
-    if let Err(error) = track_descendants(command.as_std_mut()) {
-        tracing::debug!("processes whose parents have ended may not be found: {error}");
-    }
-    command
 }
 
 /// Returns whether the parent has died. Then another process has adopted this one.
@@ -109,7 +99,7 @@ fn is_orphan(options: &Options) -> bool {
 }
 
 /// A command under a supervisor.
-pub(super) struct Supervised(Child);
+pub(super) struct Supervised(Reaper);
 
 impl Supervised {
     /// Starts it. `program` is how this program is started.
@@ -120,30 +110,28 @@ impl Supervised {
         grace: Duration,
     ) -> Result<Self, Failure> {
         let (own, arguments) = program.split_first().expect("this program has a name");
-        tracked(own)
+        let mut supervisor = Command::new(own);
+        supervisor
             .args(arguments)
             .args(["supervise", "--parent", &getpid().as_raw_pid().to_string()])
             .args(["--grace", &grace.as_secs_f64().to_string(), "--"])
             .args(command)
-            .envs(environment)
-            .kill_on_drop(true)
-            .spawn()
-            .map(Self)
-            .map_err(|error| not_run(own, &error))
+            .envs(environment);
+        Reaper::spawn(&mut supervisor).map(Self).map_err(|error| not_run(own, &error))
     }
 
     /// Waits until the command ends, and returns its exit code.
-    pub(super) async fn ended(&mut self) -> Result<u8, Failure> {
-        let status = self.0.wait().await.map_err(Failure::failed)?;
+    pub(super) async fn ended(&mut self) -> u8 {
+        let status = self.0.wait().await;
         if status.signal().is_some() {
             // The supervisor was killed, so that it could not end the command.
             end(&mut self.0, &[], Duration::ZERO).await;
         }
-        Ok(code(status))
+        code(status)
     }
 
     pub(super) fn pass_on(&self, received: Received) {
-        let supervisor = pid_of(&self.0);
+        let supervisor = self.0.pid();
         if received.is_job_control() {
             // Bypass the supervisor. If SIGCONT reached it before it had handled SIGTSTP, it could
             // pass them on in the wrong order, and the command would stay stopped.
@@ -156,13 +144,13 @@ impl Supervised {
     /// Ends the command and its descendants, first by SIGTERM, and after the grace by SIGKILL.
     pub(super) async fn end(&mut self, grace: Duration) {
         // The supervisor ends by itself after the command.
-        let supervisor = pid_of(&self.0);
+        let supervisor = self.0.pid();
         end(&mut self.0, supervisor.as_slice(), grace).await;
     }
 }
 
 /// Ends all descendants of this process. Those in `spared` get no SIGTERM.
-async fn end(child: &mut Child, spared: &[Pid], grace: Duration) {
+async fn end(child: &mut Reaper, spared: &[Pid], grace: Duration) {
     for pid in descendants().into_iter().filter(|pid| !spared.contains(pid)) {
         send(pid, Signal::TERM);
         // A stopped process handles SIGTERM only after SIGCONT.
@@ -184,11 +172,11 @@ async fn end(child: &mut Child, spared: &[Pid], grace: Duration) {
 }
 
 /// Waits until all descendants of this process have ended.
-async fn all_ended(child: &mut Child) {
-    // If this fails, the child has already been waited for.
-    drop(child.wait().await);
+async fn all_ended(child: &mut Reaper) {
+    child.wait().await;
     while !descendants().is_empty() {
         sleep(KILL_AGAIN).await;
+        child.reap();
     }
 }
 
@@ -198,10 +186,6 @@ fn not_run(program: &OsStr, error: &std::io::Error) -> Failure {
     let is_script = error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error());
     let hint = if is_script { "; a script must begin with a line like #!/bin/sh" } else { "" };
     Failure::new(exit, format!("{}: {error}{hint}", program.to_string_lossy()))
-}
-
-fn pid_of(child: &Child) -> Option<Pid> {
-    child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
 }
 
 /// Returns the exit code as a shell would: 128 plus the signal if a signal ended the process.

@@ -80,6 +80,32 @@ fn lock_command_returns_the_exit_code_and_releases_the_lock() {
     assert_eq!(run(&replicas, &["lock", "codes"]).status.code(), Some(2), "no command");
 }
 
+/// Starts an orphan that ends at once, and waits for its end as stop scripts do.
+const AWAIT_ORPHAN: &str = "pid=$(sh -c 'sleep 0.1 >/dev/null & echo $!')
+    while kill -0 $pid 2>/dev/null; do sleep 0.02; done";
+
+#[test]
+fn orphans_are_reaped_while_the_command_runs() {
+    let host = Host::new();
+    let (_replica, replicas) = start_one(&host);
+    let script = format!("{AWAIT_ORPHAN}; exit 3");
+    assert_eq!(Holder::start(&replicas, &["lock", "orphans"], &script).wait_for_exit(), 3);
+}
+
+#[test]
+fn orphans_are_reaped_during_the_grace() {
+    let host = Host::new();
+    let (_replica, replicas) = start_one(&host);
+    // A signal ends the outer shell, so the inner one gets SIGTERM and cleans up.
+    let script = format!(
+        "clean_up() {{ {AWAIT_ORPHAN}; echo clean; exit; }}
+        (trap clean_up TERM; kill -KILL $$; while :; do sleep 0.02; done) & wait"
+    );
+    let mut holder = Holder::start(&replicas, &["lock", "orphans", "--grace", "20"], &script);
+    assert_eq!(holder.next_line(), "clean");
+    assert_eq!(holder.wait_for_exit(), 128 + 9);
+}
+
 #[test]
 fn signals_to_the_lock_command_reach_the_wrapped_command() {
     let host = Host::new();
