@@ -27,6 +27,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         certificate: None,
         hosts: Vec::new(),
         timeout: Duration::from_secs(1),
+        idle_timeout: Duration::from_secs(1),
         faults: None,
     };
     let mut answers = Vec::new();

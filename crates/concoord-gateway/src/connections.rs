@@ -1,16 +1,17 @@
 //! Accepts connections, with or without TLS, and limits them.
 
-use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::rc::{Rc, Weak};
-use std::sync::Arc;
-use std::time::Duration;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
+use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -37,7 +38,8 @@ const STRANGERS_MAX: usize = 512;
 /// Maximum bytes of the head of a request.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// How long the TLS handshake and the head of a request may take, and a connection may be idle.
+/// How long the TLS handshake may take, and how long a connection that has shown no valid token may
+/// take for the head of its next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
@@ -83,7 +85,7 @@ impl Certificate {
 pub(crate) struct HttpPeer {
     pub(crate) ip: IpAddr,
     /// Counts the connection towards the budget of its first valid token.
-    permit: OnceCell<OwnedSemaphorePermit>,
+    permit: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl HttpPeer {
@@ -124,8 +126,8 @@ pub async fn serve(listener: TcpListener, mut config: GatewayConfig) -> Infallib
         {
             oldest.abort();
         }
-        let peer = Rc::new(HttpPeer { ip: address.ip(), permit: OnceCell::new() });
-        let stranger = Rc::downgrade(&peer);
+        let peer = Arc::new(HttpPeer { ip: address.ip(), permit: OnceLock::new() });
+        let stranger = Arc::downgrade(&peer);
         let served = serve_socket(Rc::clone(&gateway), stream, peer, tls.clone());
         let task = spawn_local(async move {
             if let Err(error) = served.await {
@@ -139,14 +141,14 @@ pub async fn serve(listener: TcpListener, mut config: GatewayConfig) -> Infallib
 /// Serves one connection, for the fuzz target.
 #[doc(hidden)]
 pub async fn serve_stream(stream: impl AsyncRead + AsyncWrite + Unpin, config: GatewayConfig) {
-    let peer = HttpPeer { ip: [127, 0, 0, 1].into(), permit: OnceCell::new() };
-    drop(serve_http(Rc::new(Gateway::new(config)), stream, Rc::new(peer)).await);
+    let peer = HttpPeer { ip: [127, 0, 0, 1].into(), permit: OnceLock::new() };
+    drop(serve_http(Rc::new(Gateway::new(config)), stream, Arc::new(peer)).await);
 }
 
 async fn serve_socket(
     gateway: Rc<Gateway>,
     stream: TcpStream,
-    peer: Rc<HttpPeer>,
+    peer: Arc<HttpPeer>,
     tls: Option<TlsAcceptor>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
@@ -166,15 +168,34 @@ async fn serve_socket(
 async fn serve_http(
     gateway: Rc<Gateway>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    peer: Rc<HttpPeer>,
+    peer: Arc<HttpPeer>,
 ) -> io::Result<()> {
+    let timer = HeadTimer { peer: Arc::clone(&peer), idle_timeout: gateway.config.idle_timeout };
     let service =
         service_fn(|request| async { Ok::<_, Infallible>(gateway.answer(request, &peer).await) });
     http1::Builder::new()
-        .timer(TokioTimer::new())
+        .timer(timer)
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await
         .map_err(io::Error::other)
+}
+
+/// Times the wait for the head of the next request. hyper has one fixed timeout for that, so this
+/// timer replaces it once the connection has shown a valid token.
+struct HeadTimer {
+    peer: Arc<HttpPeer>,
+    idle_timeout: Duration,
+}
+
+impl Timer for HeadTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        let is_admitted = self.peer.permit.get().is_some();
+        TokioTimer::new().sleep(if is_admitted { self.idle_timeout } else { duration })
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        self.sleep(deadline.saturating_duration_since(self.now()))
+    }
 }

@@ -44,10 +44,13 @@ pub struct GatewayConfig {
     pub bootstrap: Bootstrap,
     /// With a certificate, the gateway serves HTTPS.
     pub certificate: Option<Certificate>,
-    /// The names that the `Host` header may contain, besides IP addresses and `localhost`.
+    /// The names that the `Host` header may contain, besides IP addresses and `localhost`. Pages
+    /// under these names may use the gateway.
     pub hosts: Vec<String>,
     /// How long a call may take. Waiting at its object, as for a lock, does not count.
     pub timeout: Duration,
+    /// How long a connection may wait for its next request, once it has shown a valid token.
+    pub idle_timeout: Duration,
     /// Only for `concoord dev`.
     pub faults: Option<FaultInjection>,
 }

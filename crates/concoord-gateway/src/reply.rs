@@ -8,7 +8,9 @@ use bytes::Bytes;
 use http_body_util::{Either, Full};
 use hyper::Response;
 use hyper::body::{Body, Frame};
-use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use tokio::sync::mpsc;
 
 /// The console loads only its own files, runs no inline code, and can't be put into a frame.
@@ -28,7 +30,10 @@ pub(crate) fn whole(content_type: &'static str, body: impl Into<Bytes>) -> HttpR
 
 /// Returns a stream of server-sent events. The channel is closed when the client disconnects.
 pub(crate) fn events(events_rx: mpsc::Receiver<Bytes>) -> HttpReply {
-    reply("text/event-stream", Either::Right(EventStream(events_rx)))
+    let mut reply = reply("text/event-stream", Either::Right(EventStream(events_rx)));
+    // Otherwise nginx holds the events back until its buffer is full.
+    reply.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    reply
 }
 
 fn reply(content_type: &'static str, body: ReplyBody) -> HttpReply {

@@ -21,7 +21,7 @@ use crate::tokens::{TokenClient, Tokens};
 use crate::{FaultInjection, GatewayConfig, ReplicaFault, openapi, overview, site, watch};
 
 /// The path, the content type and the content of each file that needs no token.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 7] = [
     ("/", "text/html; charset=utf-8", include_str!("../console/index.html")),
     ("/console.css", "text/css", include_str!("../console/console.css")),
     ("/console.js", "text/javascript", include_str!("../console/console.js")),
@@ -29,11 +29,10 @@ const FILES: [(&str, &str, &str); 8] = [
     ("/forms.js", "text/javascript", include_str!("../console/forms.js")),
     ("/plots.js", "text/javascript", include_str!("../console/plots.js")),
     ("/icon.svg", "image/svg+xml", include_str!("../console/icon.svg")),
-    ("/livez", "text/plain", "ok\n"),
 ];
 
 pub(crate) struct Gateway {
-    config: GatewayConfig,
+    pub(crate) config: GatewayConfig,
     tokens: Tokens,
     sessions: HttpSessions,
 }
@@ -60,11 +59,15 @@ impl Gateway {
         peer: &HttpPeer,
     ) -> Result<HttpReply, Problem> {
         let (head, body) = request.into_parts();
+        // Health checks send any host name, or none.
+        if head.uri.path() == "/livez" {
+            return Ok(reply::whole("text/plain", "ok\n"));
+        }
         site::check_host(&head.headers, &self.config.hosts)?;
         if let Some((_, kind, text)) = FILES.iter().find(|(path, ..)| *path == head.uri.path()) {
             return Ok(reply::whole(kind, *text));
         }
-        site::check_origin(&head.headers)?;
+        site::check_origin(&head.headers, &self.config.hosts)?;
         // Read no body before the replicas have accepted the token.
         let token_client = self.tokens.authenticate(&head).await?;
         peer.admit(&token_client.budget)?;

@@ -137,6 +137,7 @@ async fn serve(
         certificate: None,
         hosts: Vec::new(),
         timeout: CALL_TIMEOUT,
+        idle_timeout: gateway::IDLE_TIMEOUT,
         faults: Some(FaultInjection { token, inject }),
     };
     match tokio::join!(

@@ -10,11 +10,15 @@ use tokio::net::TcpListener;
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{Exit, Failure};
 use super::output::say;
+use super::signals::stop_request;
 use super::{runtime, seconds};
 use crate::logging;
 
 /// The default address of a gateway.
 pub(super) const LISTEN: &str = "127.0.0.1:8140";
+
+/// The default of `--idle-timeout`. Common load balancers reuse an idle connection for 60 s.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -34,13 +38,16 @@ pub(super) struct Options {
     /// The private key of the certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// A name under which clients reach the gateway; may be repeated [default: only IP addresses
-    /// and localhost]
+    /// A name under which clients reach the gateway or its proxy; may be repeated [default: only
+    /// IP addresses and localhost]
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
     /// Timeout of a call in seconds, without the time that it waits for a lock or an item
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
     timeout: Duration,
+    /// How long a connection may be idle once it has shown a valid token, in seconds [default: 75]
+    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    idle_timeout: Option<Duration>,
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
@@ -59,17 +66,23 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         certificate,
         hosts: options.host.clone(),
         timeout: options.timeout,
+        idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
         faults: None,
     };
     logging::start(false, None, "gateway").map_err(Failure::usage)?;
     raise_file_limit();
     runtime()?.block_on(async {
+        let stop = stop_request()?;
         let listener = listen(options.listen).await?;
         let address = listener.local_addr().map_err(Failure::failed)?;
         say(format!("The gateway and its console are at {scheme}://{address}"));
         let serving = tokio::task::spawn_local(concoord_gateway::serve(listener, config));
-        let Err(error) = serving.await;
-        Err(Failure::failed(error))
+        tokio::select! {
+            Err(error) = serving => Err(Failure::failed(error)),
+            // Run no destructors. They would close the sessions, and so release locks that HTTP
+            // clients still rely on.
+            () = stop => std::process::exit(0),
+        }
     })
 }
 

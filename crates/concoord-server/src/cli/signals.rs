@@ -1,4 +1,4 @@
-//! Passes signals on from `concoord lock` to its command.
+//! Passes signals on from `concoord lock` to its command, and lets servers stop at a signal.
 //!
 //! A terminal sends its signals (Ctrl-C, Ctrl-\, Ctrl-Z) to all processes in its foreground, so
 //! the command has them already. A second Ctrl-C means something else to many programs. So only
@@ -12,6 +12,7 @@ use signal_hook::consts::signal;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
+use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
 use super::exit::Failure;
@@ -100,6 +101,19 @@ impl Signals {
             }
         }
     }
+}
+
+/// Returns a future that is ready after Ctrl-C or SIGTERM. A server must handle them itself: the
+/// first process of a container ignores signals without a handler.
+pub(super) fn stop_request() -> Result<impl Future<Output = ()>, Failure> {
+    let mut interrupt = unix::signal(SignalKind::interrupt()).map_err(Failure::failed)?;
+    let mut terminate = unix::signal(SignalKind::terminate()).map_err(Failure::failed)?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 pub(super) fn send(to: Pid, signal: Signal) {
