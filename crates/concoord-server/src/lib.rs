@@ -23,6 +23,7 @@ mod dialer;
 mod dns_publishers;
 mod driver;
 mod endpoint;
+mod escape;
 mod fail_point;
 // Public for its fuzz target.
 #[doc(hidden)]

@@ -19,11 +19,15 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt};
+
+use crate::escape;
 
 /// The environment variable that filters records: `debug`, or by target, as in
 /// `info,concoord_core=trace`.
@@ -70,6 +74,7 @@ impl Drop for Guard {
 pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Option<Guard>> {
     let filter = filter(debug)?;
     let to_terminal = fmt::layer()
+        .fmt_fields(EscapedFields)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .with_filter(filter.clone());
@@ -82,6 +87,18 @@ pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Opt
     };
     Registry::default().with(to_terminal).with(to_logger).try_init().map_err(io::Error::other)?;
     Ok(guard)
+}
+
+/// Formats a record as text. It may quote clients and methods, so this escapes it, and indents its
+/// further lines, which could otherwise pass for records of their own.
+struct EscapedFields;
+
+impl FormatFields<'_> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut to: Writer<'_>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        to.write_str(&escape::lines(&text).replace('\n', "\n    "))
+    }
 }
 
 fn filter(debug: bool) -> io::Result<Targets> {

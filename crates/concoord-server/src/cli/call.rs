@@ -9,7 +9,7 @@ use serde_json::json;
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::locks::full_class;
-use super::output::{say, say_json};
+use super::output::{say_json, say_json_line};
 use super::seconds;
 
 /// Timeout for connecting. It is long enough for an election, but users don't wait too long.
@@ -58,7 +58,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
             Err(_) => true,
         };
     } else if let Ok(value) = &outcome {
-        say(to_json(value).to_string());
+        say_json_line(&to_json(value));
     }
     outcome.map(drop).map_err(Failure::from)
 }

@@ -1,6 +1,7 @@
 //! `concoord check`: finds code in a Python class that can't be replicated. Python does the work.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use super::exit::{Exit, Failure};
 use super::python;
@@ -23,11 +24,10 @@ pub(super) struct Options {
 /// Returns the exit code.
 pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<u8, Failure> {
     let python = python::choose(options.python.as_deref(), installed.as_deref());
-    let mut command = python_process::command(&python);
-    command.args(python_process::arguments("concoord._check"));
+    let mut command = command(&python);
     command.args(options.json.then_some("--json")).args(&options.classes);
     // Python prints the findings and its own errors.
-    let code = command.status().ok().and_then(|status| u8::try_from(status.code()?).ok());
+    let code = python::run(&mut command).ok().and_then(|status| u8::try_from(status.code()?).ok());
     code.filter(|code| [0, Exit::Object as u8, Exit::Findings as u8].contains(code)).ok_or_else(
         || {
             Failure::failed(format!(
@@ -36,4 +36,11 @@ pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<u8, F
             ))
         },
     )
+}
+
+/// Returns the command that does the work. It takes the names of the classes.
+pub(super) fn command(python: &Path) -> Command {
+    let mut command = python_process::command(python);
+    command.args(python_process::arguments("concoord._check"));
+    command
 }

@@ -6,6 +6,7 @@ use concoord_gateway::json::to_json;
 
 use super::cluster_options::UNREACHABLE_ADVICE;
 use super::exit::{Exit, Failure};
+use crate::escape;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -14,14 +15,19 @@ impl From<Error> for Failure {
             Error::Unreachable { .. } => Exit::Unreachable,
             Error::Lost { .. } => Exit::Lost,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
-            Error::Raised(exception) => return Self::new(Exit::Raised, describe(exception)),
+            Error::Raised(_) => Exit::Raised,
             Error::Refused(_) | Error::Denied(_) | Error::Refusal(_) => Exit::Refused,
             Error::Decode(_) | Error::Closed => Exit::Failed,
         };
-        if exit == Exit::Unreachable {
-            return Self::new(exit, format!("{error}; {UNREACHABLE_ADVICE}"));
-        }
-        Self::new(exit, error)
+        let message = if let Error::Raised(exception) = &error {
+            describe(exception)
+        } else if exit == Exit::Unreachable {
+            format!("{error}; {UNREACHABLE_ADVICE}")
+        } else {
+            error.to_string()
+        };
+        // Any error may quote names and values of clients.
+        Self::new(exit, escape::line(&message))
     }
 }
 

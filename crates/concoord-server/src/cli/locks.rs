@@ -11,9 +11,10 @@ use serde_json::Value as Json;
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::objects::{call_for_all, text};
-use super::output::{harmless, say_result, table};
+use super::output::{say_result, table};
 use super::seconds;
 use crate::date::in_words;
+use crate::escape;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
@@ -33,7 +34,7 @@ pub(super) struct Options {
 fn describe(party: &Value) -> [String; 5] {
     let cell = |name| match field(party, name) {
         None | Some(Value::None) => "-".into(),
-        Some(value) => harmless(&text(value)),
+        Some(value) => escape::line(&text(value)),
     };
     let since = if let Some(Value::Float(since)) = field(party, "since") { *since } else { 0.0 };
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
@@ -109,7 +110,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         let class = field(object, "class").map_or_else(String::new, text);
         let class = class.rsplit('.').next().unwrap_or_default();
         let name = field(object, "name").map_or_else(String::new, text);
-        table_rows.extend(rows(object, &[harmless(class), harmless(&name)]));
+        table_rows.extend(rows(object, &[class.to_owned(), name]));
     }
     let objects = all.iter().map(to_json).collect();
     say_result(options.json, &Json::Array(objects), &table(&table_rows));

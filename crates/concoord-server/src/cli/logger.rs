@@ -10,8 +10,10 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::exit::{Exit, Failure};
-use super::output::{harmless, note, say};
+use super::output::{note, say};
 use super::runtime;
+use super::signals::stop_request;
+use crate::escape;
 use crate::logging::LINE_BYTES_MAX;
 
 /// Maximum number of connected senders: far more than a cluster has members.
@@ -28,10 +30,11 @@ pub(super) struct Options {
     port: u16,
 }
 
-/// Prints `TIME SENDER RECORD` for each line that arrives, until Ctrl-C or until the reader of the
-/// output leaves.
+/// Prints `TIME SENDER RECORD` for each line that arrives, until Ctrl-C or SIGTERM, or until the
+/// reader of the output leaves.
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     runtime()?.block_on(async {
+        let stop = stop_request()?;
         let place = (options.addr.as_str(), options.port);
         let listener = TcpListener::bind(place).await.map_err(|error| {
             let message = format!("Cannot bind to {}:{} ({error})", options.addr, options.port);
@@ -41,7 +44,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         note(format!("LOGGER-{address} is listening; start replicas with -l {address}"));
         tokio::select! {
             result = serve(listener, say) => result.map_err(Failure::failed),
-            _ = tokio::signal::ctrl_c() => Ok(()),
+            () = stop => Ok(()),
         }
     })
 }
@@ -81,7 +84,7 @@ where
     R: AsyncBufRead + Unpin,
 {
     while let Ok(Some((line, cut))) = next_line(&mut from).await {
-        let mut text = harmless(String::from_utf8_lossy(&line).trim_end_matches('\r'));
+        let mut text = escape::line(String::from_utf8_lossy(&line).trim_end_matches('\r'));
         if cut > 0 {
             text += &format!(" … ({cut} bytes cut)");
         }

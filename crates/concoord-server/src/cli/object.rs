@@ -36,7 +36,7 @@ pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if options.verbose {
         command.arg("-v");
     }
-    let status = command.status().map_err(|error| {
+    let status = python::run(&mut command).map_err(|error| {
         Failure::failed(format!("{name} can't be run ({error}): name a Python with --python"))
     })?;
     // The generator prints its own errors, and uses the same exit codes.

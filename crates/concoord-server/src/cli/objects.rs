@@ -10,8 +10,9 @@ use serde_json::{Value as Json, json};
 use super::cluster_options::ClusterOptions;
 use super::exit::Failure;
 use super::locks::{self, full_class};
-use super::output::{harmless, say_result, table};
+use super::output::{say_result, table};
 use super::seconds;
+use crate::escape;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
@@ -112,7 +113,7 @@ fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> 
         let Value::Tuple(names) = object else { return Err(unexpected_answer()) };
         let [class, name] = names.as_slice() else { return Err(unexpected_answer()) };
         objects.push(json!({ "class": text(class), "name": text(name) }));
-        rows.push(vec![harmless(&text(class)), harmless(&text(name))]);
+        rows.push(vec![text(class), text(name)]);
     }
     say_result(options.json, &Json::Array(objects), &table(&rows));
     Ok(())
@@ -127,7 +128,7 @@ fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Fa
     let rows: Vec<Vec<String>> = description
         .iter()
         .filter(|(name, _)| !["holders", "waiters"].contains(&text(name).as_str()))
-        .map(|(name, value)| [name, value].map(|each| harmless(&text(each))).to_vec())
+        .map(|(name, value)| [name, value].map(text).to_vec())
         .collect();
     let mut shown = table(&rows);
     if !parties.is_empty() {
@@ -138,7 +139,7 @@ fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Fa
 }
 
 fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
-    let name = object.to_string();
+    let name = escape::line(&object.to_string());
     let existed = call(client, object, "__concoordremove__", vec![], options.timeout)?;
     let existed = existed == Value::Bool(true);
     let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };

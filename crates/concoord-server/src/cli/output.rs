@@ -2,20 +2,30 @@
 //!
 //! Results go to standard output, everything else to standard error. If the reader closes its end
 //! (`| head`), the program continues.
+//!
+//! All output is [escaped](crate::escape), except for line breaks and tabs. Tables also escape those
+//! in their cells. Other text that must stay on one line needs [`escape::line`].
 
 use std::io::{self, Write};
 
 use serde_json::Value;
 
-/// Prints a line of the result. Returns false if the reader has closed its end.
-pub(crate) fn say(line: impl AsRef<str>) -> bool {
+use crate::escape;
+
+/// Prints lines of the result. Returns false if the reader has closed its end.
+pub(crate) fn say(text: impl AsRef<str>) -> bool {
     let mut out = io::stdout().lock();
-    writeln!(out, "{}", line.as_ref()).and_then(|()| out.flush()).is_ok()
+    writeln!(out, "{}", escape::lines(text.as_ref())).and_then(|()| out.flush()).is_ok()
 }
 
 /// Prints JSON with indentation.
 pub(crate) fn say_json(value: &Value) -> bool {
-    say(format!("{value:#}"))
+    say(indented(value))
+}
+
+/// Prints JSON in one line.
+pub(crate) fn say_json_line(value: &Value) -> bool {
+    say(escape::json(&value.to_string()))
 }
 
 /// Prints a result, which a script reads as JSON and a person as text.
@@ -27,9 +37,18 @@ pub(crate) fn say_result(as_json: bool, json: &Value, text: &str) {
     };
 }
 
-/// Prints a line that is not part of the result. Errors are ignored.
-pub(crate) fn note(line: impl AsRef<str>) {
-    drop(writeln!(io::stderr().lock(), "{}", line.as_ref()));
+/// Prints lines that are not part of the result. Errors are ignored.
+pub(crate) fn note(text: impl AsRef<str>) {
+    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text.as_ref())));
+}
+
+/// Prints a result to standard error, because standard output has other data.
+pub(crate) fn note_result(as_json: bool, json: &Value, text: &str) {
+    if as_json { note(indented(json)) } else { note(text) }
+}
+
+fn indented(value: &Value) -> String {
+    escape::json(&format!("{value:#}"))
 }
 
 /// Formats a JSON object as text, with one field per line.
@@ -44,6 +63,8 @@ pub(crate) fn fields(json: &Value) -> String {
 
 /// Formats a table. The first row is the header. Columns of numbers are aligned to the right.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(|cell| escape::line(cell)).collect()).collect();
     let mut columns = Vec::new();
     for at in 0..rows.iter().map(Vec::len).max().unwrap_or_default() {
         let cells = rows.iter().filter_map(|row| row.get(at));
@@ -53,7 +74,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
         columns.push((width, is_numeric));
     }
     let mut lines = Vec::with_capacity(rows.len());
-    for row in rows {
+    for row in &rows {
         let mut cells = Vec::new();
         for (cell, (width, is_numeric)) in row.iter().zip(&columns) {
             cells.push(if *is_numeric {
@@ -85,15 +106,6 @@ pub(crate) fn grouped(number: u64) -> String {
     text
 }
 
-/// Escapes control characters in text from others, which could otherwise control the terminal.
-pub(crate) fn harmless(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() { safe.extend(c.escape_default()) } else { safe.push(c) }
-    }
-    safe
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_escaped() {
-        assert_eq!(harmless("a\u{1b}[2Jb"), "a\\u{1b}[2Jb");
+    fn cell_stays_in_its_row() {
+        assert_eq!(table(&[vec!["a\n".into(), "b".into()]]), "a\\n  b");
     }
 }

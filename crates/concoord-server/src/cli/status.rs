@@ -10,9 +10,10 @@ use serde_json::{Value as Json, json};
 
 use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
 use super::exit::{Exit, Failure};
-use super::output::{grouped, harmless, say_result, table};
+use super::output::{grouped, say_result, table};
 use super::{addresses, seconds};
 use crate::date::{ago, in_words, is_recent, utc};
+use crate::escape;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = super::EXIT_CODES)]
@@ -60,7 +61,7 @@ fn find_divergences(view: &View, answers: &[Answered<'_>]) -> Vec<Divergence> {
     for status in &statuses {
         let address = status.replica.address.clone();
         if !status.divergence.is_empty() {
-            divergences.push((address, harmless(&status.divergence)));
+            divergences.push((address, escape::line(&status.divergence)));
         } else if let Some(leader) = leader
             && has_other_state(status, leader)
         {
@@ -246,8 +247,12 @@ fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
         format!("DIVERGED  {}", list(&divergences))
     };
     let class = answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &*s.class));
-    let mut text =
-        format!("{}  {}\n{summary}\n\n{}", class.unwrap_or("?"), title(view), table(&rows));
+    let mut text = format!(
+        "{}  {}\n{summary}\n\n{}",
+        escape::line(class.unwrap_or("?")),
+        title(view),
+        table(&rows)
+    );
     let dns = dns_statuses(answers);
     if !dns.is_empty() {
         text += &format!("\n\n{}", dns.join("\n"));
@@ -262,7 +267,7 @@ fn dns_statuses(answers: &[Answered<'_>]) -> Vec<String> {
         if let Ok(status) = answer
             && !status.dns_status.is_empty()
         {
-            lines.push(format!("{}: {}", member.address, harmless(&status.dns_status)));
+            lines.push(format!("{}: {}", member.address, escape::line(&status.dns_status)));
         }
     }
     lines
