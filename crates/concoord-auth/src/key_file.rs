@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use concoord_os::{Destination, folder_of as folder};
 use nix::unistd::geteuid;
 use tempfile::{NamedTempFile, PersistError};
 use thiserror::Error;
@@ -180,7 +181,10 @@ pub fn write_token(path: &Path, token: &Token) -> Result<(), KeyFileError> {
         return Err(Problem::HasKeys.of(path));
     }
     let text = Zeroizing::new(format!("{}\n", *token.to_text()));
-    let written = write(path, &text, &User::current(), NamedTempFile::persist);
+    let user = User::current();
+    let written = check_path(path, &user)
+        .and_then(|()| Destination::of(path)?.into_file())
+        .and_then(|file| write(&file, &text, &user, NamedTempFile::persist));
     written.map_err(|error| Problem::from(error).of(path))
 }
 
@@ -256,7 +260,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<Zeroizing<String>>)) -> Result
     let user = User::current();
     check_path(path, &user)?;
     // The file may be a link, which a rename would replace.
-    let path = &fs::canonicalize(path).unwrap_or_else(|_| path.into());
+    let path = &fs::canonicalize(path).or_else(|_| Destination::of(path)?.into_file())?;
     create_folder(folder(path), &user)?;
     // Several replicas of a host may add a key at once. Some network file systems have no locks. The
     // edit works there, too, but one of two at the same moment may get lost.
@@ -306,10 +310,6 @@ fn write(
     file.as_file().sync_all()?;
     persist(file, path.into())?;
     File::open(folder)?.sync_all()
-}
-
-fn folder(path: &Path) -> &Path {
-    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
 fn create_folder(path: &Path, user: &User) -> io::Result<()> {

@@ -35,6 +35,12 @@ use crate::view::ClusterId;
 /// The version of the format.
 pub const VERSION: u32 = 2;
 
+/// Maximum bytes of the header.
+pub const HEADER_BYTES_MAX: usize = FIXED_BYTES + SNAPSHOT_METADATA_BYTES_MAX;
+
+/// Bytes of the header before its fields.
+const FIXED_BYTES: usize = 20;
+
 const MAGIC: [u8; 8] = *b"CCRDSNAP";
 
 /// Bytes of a part; the last part of the state and that of the object may be shorter.
@@ -288,6 +294,18 @@ pub fn read_metadata(from: &mut impl Read) -> Result<SnapshotMetadata, SnapshotE
     Ok(Source { from, bytes: 0 }.header()?.0.metadata)
 }
 
+/// Reads only the header of a snapshot. Returns the size of the whole file.
+///
+/// # Errors
+/// If the header is not what was written.
+pub fn read_size(from: &mut impl Read) -> Result<u64, SnapshotError> {
+    let mut from = Source { from, bytes: 0 };
+    let (FileHeader { state, object, .. }, _) = from.header()?;
+    let with_checksums = |bytes: u64| bytes.saturating_add(4 * bytes.div_ceil(PART_BYTES as u64));
+    let parts = [state, object.unwrap_or(0)].map(with_checksums);
+    Ok(parts.into_iter().fold(from.bytes, u64::saturating_add))
+}
+
 fn part_checksum(header: u32, number: u64, part: &[u8]) -> u32 {
     // The header identifies the snapshot and the number the place, so no part can replace another.
     crc32c::crc32c_append(crc32c::crc32c_append(header, &number.to_le_bytes()), part)
@@ -399,6 +417,7 @@ mod tests {
             let bytes = written(&snapshot);
             assert_eq!(read_back(&bytes).unwrap(), (metadata(), snapshot));
             assert_eq!(read_metadata(&mut &*bytes).unwrap(), metadata());
+            assert_eq!(read_size(&mut &*bytes).unwrap(), bytes.len() as u64);
         }
     }
 

@@ -20,6 +20,8 @@
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`set_thread_priority`] | `setpriority` | does nothing |
 //! | [`disable_address_randomization`] | `personality` | does nothing |
+//!
+//! [`Destination`] tells regular files from links, pipes and devices, on all systems.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -27,11 +29,13 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+mod destination;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
 
+pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]

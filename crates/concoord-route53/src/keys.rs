@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use concoord_os::{Destination, folder_of};
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, ProvideCredential};
 use tempfile::NamedTempFile;
@@ -52,6 +53,7 @@ impl KeyFile {
     /// # Errors
     /// If the file can't be written. Then it has not changed.
     pub fn set(&self, name: &str, value: &str) -> io::Result<()> {
+        let path = Destination::of(&self.0)?.into_file()?;
         let start = format!("{name}=");
         let mut text = String::new();
         for line in self.text()?.lines() {
@@ -61,13 +63,13 @@ impl KeyFile {
             }
         }
         text += &format!("{start}{value}\n");
-        let folder = self.0.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        let folder = folder_of(&path);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         // Only the owner can read temporary files.
         let mut file = NamedTempFile::new_in(folder)?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
-        file.persist(&self.0)?;
+        file.persist(&path)?;
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use concoord_auth::{
 use concoord_core::address::Address;
 use concoord_core::protocol::{KeyChange, REVOKE, Request};
 use concoord_core::view::Member;
+use concoord_os::Destination;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -86,7 +87,7 @@ pub(super) struct NewToken {
     /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
     #[arg(long, value_name = "WHEN", value_parser = last_day)]
     expires: Option<Date>,
-    /// Write the token to this file, which only its owner can read [default: print it]
+    /// Write the token to this file, which only its owner can read; - prints it [default: -]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
@@ -159,7 +160,8 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
     let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
     let keys = KeyStore::load(&key.credentials().path())?;
     let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
-    match output {
+    let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
+    match output.as_deref().filter(|path| !is_printed(path)) {
         Some(path) => {
             write_token(path, &token)?;
             note(format!("{}: {identity}", path.display()));

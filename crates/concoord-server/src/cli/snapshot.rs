@@ -1,7 +1,8 @@
 //! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read};
+mod backup_io;
+
+use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,11 +13,11 @@ use concoord_core::protocol::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_core::snapshot::{self, SnapshotError, SnapshotMetadata, Writer};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
-use tempfile::NamedTempFile;
 
+use self::backup_io::{BackupOutput, open_input};
 use super::cluster_options::{ClusterOptions, KeyOption};
 use super::exit::{Exit, Failure};
-use super::output::{fields, note, say_result};
+use super::output::{fields, note, note_result, say_result};
 use super::replica_connection::ReplicaConnection;
 use super::{replica, seconds};
 use crate::date::utc;
@@ -39,7 +40,7 @@ pub(super) enum Command {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Save {
-    /// The file to write
+    /// The file to write, or - for standard output
     file: PathBuf,
     #[command(flatten)]
     cluster: ClusterOptions,
@@ -53,7 +54,7 @@ pub(super) struct Save {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Restore {
-    /// A file that `concoord snapshot save` wrote
+    /// A file that `concoord snapshot save` wrote, or - for standard input
     file: PathBuf,
     /// Restore the backup even if none of your keys has signed it. It can run code as this user
     #[arg(long)]
@@ -64,7 +65,7 @@ pub(super) struct Restore {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Show {
-    /// A file that `concoord snapshot save` wrote
+    /// A file that `concoord snapshot save` wrote, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     key: KeyOption,
@@ -74,8 +75,8 @@ pub(super) struct Show {
 }
 
 pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
-    let (shown, json) = match command {
-        Command::Save(options) => (save(options)?, options.json),
+    match command {
+        Command::Save(options) => save(options),
         Command::Restore(Restore { file, trust, options }) => {
             let key_file = options.key.credentials().path();
             let (backup, signer) = read(file, &key_file)?;
@@ -84,29 +85,31 @@ pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
                     "no key in {} has signed {}, and a backup can run code. If you know its \
                      origin, use --trust, or name the key file of its cluster with --key",
                     key_file.display(),
-                    file.display()
+                    name(file, "input")
                 );
                 return Err(Failure::new(Exit::Refused, text));
             }
-            return replica::run(options, installed, Some(backup));
+            replica::run(options, installed, Some(backup))
         }
         Command::Show(Show { file, key, json }) => {
             let ((metadata, snapshot), signer) = read(file, &key.credentials().path())?;
             let object_bytes = snapshot.object.as_ref().map(|object| object.len() as u64);
-            (describe(&metadata, &snapshot, object_bytes, signer)?, *json)
+            let shown = describe(&metadata, &snapshot, object_bytes, signer)?;
+            say_result(*json, &shown, &fields(&shown));
+            Ok(())
         }
-    };
-    say_result(json, &shown, &fields(&shown));
-    Ok(())
+    }
 }
 
 type Backup = (SnapshotMetadata, Snapshot);
 
-/// Requests a backup from a replica and writes it to the file.
+/// Requests a backup from a replica, writes it, and prints its description.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
-fn save(options: &Save) -> Result<Json, Failure> {
+fn save(options: &Save) -> Result<(), Failure> {
     let file = options.file.as_path();
     let unwritten = |error| not_written(file, &error);
+    let output = BackupOutput::open(file).map_err(unwritten)?;
+    let print = if output.is_standard_output() { note_result } else { say_result };
     let mut connection = ReplicaConnection::open(&options.cluster.bootstrap(), options.timeout)?;
     connection.send(&Request::Backup).map_err(broken)?;
     let (metadata, header) = loop {
@@ -128,13 +131,7 @@ fn save(options: &Save) -> Result<Json, Failure> {
     });
     let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
 
-    // Write to a temporary file, which is deleted if it is not completed.
-    let folder = file
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or_else(|| Path::new("."));
-    let unfinished = NamedTempFile::new_in(folder).map_err(unwritten)?;
-    let buffer = BufWriter::with_capacity(BUFFER_BYTES, unfinished);
+    let buffer = BufWriter::with_capacity(BUFFER_BYTES, output);
     let signed = Signed::new(key, buffer);
     let mut writer = Writer::begin(&metadata, &header, signed).map_err(unwritten)?;
     let progress = progress(bytes);
@@ -149,30 +146,29 @@ fn save(options: &Save) -> Result<Json, Failure> {
         }
     }
     progress.finish_and_clear();
-    finish(writer, file, folder).map_err(unwritten)?;
+    finish(writer).map_err(unwritten)?;
 
     let SnapshotHeader { index, term, object, .. } = header;
     let snapshot = Snapshot { index, term, state: state.freeze(), object: None };
-    describe(&metadata, &snapshot, object, key.map(|key| key.public().id()))
+    let shown = describe(&metadata, &snapshot, object, key.map(|key| key.public().id()))?;
+    print(options.json, &shown, &fields(&shown));
+    Ok(())
 }
 
-/// Persists the temporary file and gives it its name. This replaces an older backup at once.
-fn finish(
-    writer: Writer<Signed<BufWriter<NamedTempFile>>>,
-    file: &Path,
-    folder: &Path,
-) -> io::Result<()> {
-    let whole = writer.end()?.finish()?.into_inner()?;
-    whole.as_file().sync_all()?;
-    whole.persist(file)?;
-    File::open(folder)?.sync_all()
+fn finish(writer: Writer<Signed<BufWriter<BackupOutput>>>) -> io::Result<()> {
+    writer.end()?.finish()?.into_inner()?.finish()
+}
+
+/// Names a file in a message. `stream` is the standard stream that `-` stands for.
+fn name(file: &Path, stream: &str) -> String {
+    if file == Path::new("-") { format!("standard {stream}") } else { file.display().to_string() }
 }
 
 fn not_written(file: &Path, error: &io::Error) -> Failure {
     if error.kind() == io::ErrorKind::InvalidData {
         return Failure::failed("the backup was damaged during the transfer: save it again");
     }
-    Failure::failed(format!("{} can't be written: {error}", file.display()))
+    Failure::failed(format!("{} can't be written: {error}", name(file, "output")))
 }
 
 fn broken(error: io::Error) -> Failure {
@@ -195,11 +191,11 @@ fn progress(bytes: u64) -> ProgressBar {
 /// Reads a backup. Returns it with the id of the key that has signed it, if the key file
 /// contains it.
 fn read(file: &Path, key_file: &Path) -> Result<(Backup, Option<String>), Failure> {
-    let name = file.display();
+    let name = name(file, "input");
     let unreadable = |error| Failure::failed(format!("{name} can't be read: {error}"));
-    let mut opened = File::open(file).map_err(unreadable)?;
+    let mut opened = open_input(file).map_err(unreadable)?;
+    let bytes = opened.seek(SeekFrom::End(0)).map_err(unreadable)?;
     let signature = Signature::read(&mut opened).map_err(unreadable)?;
-    let bytes = opened.metadata().map_err(unreadable)?.len();
     let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
     let reader = BufReader::with_capacity(BUFFER_BYTES, opened.take(bytes));
 

@@ -1,0 +1,109 @@
+//! Where a backup is written to and read from: a file, a pipe, a device, or `-`.
+
+use std::fs::File;
+use std::io::{self, Cursor, IsTerminal, Read, Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use concoord_auth::Signature;
+use concoord_core::snapshot;
+use concoord_os::{Destination, folder_of};
+use tempfile::NamedTempFile;
+
+/// The output of `snapshot save`.
+pub(super) enum BackupOutput {
+    /// A regular file. Its replacement is created with the first bytes, so that an interrupted wait
+    /// for the cluster leaves nothing behind. It is deleted unless it is finished.
+    File { path: PathBuf, unfinished: Option<NamedTempFile> },
+    /// Anything else is written in place.
+    Stream(File),
+}
+
+impl BackupOutput {
+    /// Opens the output. A named pipe makes this wait for its reader.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let stream = match Destination::of(path)? {
+            Destination::File(path) => return Ok(Self::File { path, unfinished: None }),
+            Destination::Stream(path) => File::options().append(true).open(path)?,
+            Destination::StandardOutput => duplicate(io::stdout())?,
+        };
+        refuse_terminal(stream).map(Self::Stream)
+    }
+
+    /// Returns whether text on standard output would end up in the backup.
+    pub(super) fn is_standard_output(&self) -> bool {
+        let Self::Stream(stream) = self else { return false };
+        let identity = |file: &File| file.metadata().ok().map(|it| (it.dev(), it.ino()));
+        duplicate(io::stdout()).is_ok_and(|output| identity(&output) == identity(stream))
+    }
+
+    /// Persists the backup. A file gets its name now, which replaces an older backup at once.
+    pub(super) fn finish(self) -> io::Result<()> {
+        match self {
+            Self::File { path, unfinished } => {
+                let whole = unfinished.expect("a backup is never empty");
+                whole.as_file().sync_all()?;
+                whole.persist(&path)?;
+                File::open(folder_of(&path))?.sync_all()
+            }
+            Self::Stream(stream) if stream.metadata()?.is_file() => stream.sync_all(),
+            Self::Stream(_) => Ok(()),
+        }
+    }
+}
+
+impl Write for BackupOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::File { unfinished: Some(file), .. } => file.write(bytes),
+            Self::File { path, unfinished } => {
+                unfinished.insert(NamedTempFile::new_in(folder_of(path))?).write(bytes)
+            }
+            Self::Stream(stream) => stream.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The input of `snapshot restore` and `show`. They need its end first, which has the signature.
+pub(super) trait BackupInput: Read + Seek {}
+
+impl<T: Read + Seek> BackupInput for T {}
+
+/// Opens the input. Unless it is a regular file, this reads it into memory.
+pub(super) fn open_input(path: &Path) -> io::Result<Box<dyn BackupInput>> {
+    if path == Path::new("-") {
+        return receive(duplicate(io::stdin())?);
+    }
+    let file = File::open(path)?;
+    if file.metadata()?.is_file() { Ok(Box::new(file)) } else { receive(file) }
+}
+
+/// Reads a stream, but no more than the backup that it announces. The caller finds its flaws.
+fn receive(stream: File) -> io::Result<Box<dyn BackupInput>> {
+    let mut stream = refuse_terminal(stream)?.take(snapshot::HEADER_BYTES_MAX as u64);
+    let mut bytes = Vec::new();
+    stream.read_to_end(&mut bytes)?;
+    if let Ok(size) = snapshot::read_size(&mut bytes.as_slice()) {
+        // One more byte shows whether the stream is too long.
+        let limit = size.saturating_add(Signature::BYTES + 1);
+        stream.set_limit(limit.saturating_sub(bytes.len() as u64));
+        stream.read_to_end(&mut bytes)?;
+    }
+    Ok(Box::new(Cursor::new(bytes)))
+}
+
+fn duplicate(stream: impl AsFd) -> io::Result<File> {
+    Ok(stream.as_fd().try_clone_to_owned()?.into())
+}
+
+fn refuse_terminal(stream: File) -> io::Result<File> {
+    if stream.is_terminal() {
+        return Err(io::Error::other("it is a terminal: name a file, or use a pipe"));
+    }
+    Ok(stream)
+}
