@@ -7,7 +7,6 @@ use quick_xml::{de, se};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::Route53Spec;
 use crate::aws::Aws;
 use crate::records::{Change, RecordSet};
 
@@ -51,43 +50,50 @@ struct ListResourceRecordSetsResponse {
     next_record_identifier: Option<String>,
 }
 
-/// Returns the id of the hosted zone: the one that the operator has named, or the public one with
-/// the longest name that the domain ends with.
-pub(crate) async fn find_hosted_zone_id(aws: &Aws, spec: &Route53Spec) -> Result<String, String> {
-    let without_prefix = |id: &str| id.trim_start_matches("/hostedzone/").to_owned();
-    if let Some(id) = &spec.hosted_zone {
-        return Ok(without_prefix(id));
-    }
-    let mut name = spec.domain.as_str();
-    loop {
-        let query = [("dnsname", name)];
-        let found: ListHostedZonesByNameResponse = get(aws, "hostedzonesbyname", &query).await?;
-        // The list begins with this name, and continues with those that follow it.
-        let ids: Vec<String> = found
-            .hosted_zones
-            .items
-            .into_iter()
-            .filter(|zone| zone.name.trim_end_matches('.') == name && !zone.config.private_zone)
-            .map(|zone| without_prefix(&zone.id))
-            .collect();
-        match (ids.as_slice(), name.split_once('.')) {
-            ([id], _) => return Ok(id.clone()),
-            ([], Some((_, parent))) => name = parent,
-            ([], None) => {
-                return Err(format!(
-                    "it has no public hosted zone for {}: create one in the AWS console, or name \
-                     one with --hosted-zone",
-                    spec.domain
-                ));
-            }
-            _ => {
-                let ids = ids.join(", ");
-                return Err(format!(
-                    "it has several hosted zones named {name} ({ids}): name one with --hosted-zone"
-                ));
-            }
-        }
-    }
+/// Returns the id of a hosted zone without the prefix that responses have.
+pub(crate) fn zone_id(id: &str) -> String {
+    id.trim_start_matches("/hostedzone/").to_owned()
+}
+
+/// Returns the ids of the private and of the public hosted zones with this name.
+pub(crate) async fn private_and_public_zones(
+    aws: &Aws,
+    name: &str,
+) -> Result<(Vec<String>, Vec<String>), String> {
+    let query = [("dnsname", name)];
+    let found: ListHostedZonesByNameResponse = get(aws, "hostedzonesbyname", &query).await?;
+    // The list begins with this name, and continues with those that follow it.
+    let named = found.hosted_zones.items.iter().filter(|it| it.name.trim_end_matches('.') == name);
+    let ids = |is_private| {
+        let zones = named.clone().filter(|zone| zone.config.private_zone == is_private);
+        zones.map(|zone| zone_id(&zone.id)).collect()
+    };
+    Ok((ids(true), ids(false)))
+}
+
+/// Returns the name of a hosted zone, which is that of its first record. `GetHostedZone` would need
+/// another permission.
+pub(crate) async fn zone_name(aws: &Aws, zone: &str) -> Result<String, String> {
+    let first = first_record_set(aws, zone, &[]).await?;
+    first.map(|set| set.name).ok_or_else(|| format!("the hosted zone {zone} has no SOA record"))
+}
+
+/// Returns whether a hosted zone has NS records with this name.
+pub(crate) async fn has_name_servers(aws: &Aws, zone: &str, name: &str) -> Result<bool, String> {
+    let first = first_record_set(aws, zone, &[("name", name), ("type", "NS")]).await?;
+    Ok(first.is_some_and(|set| set.name == name && set.kind == "NS"))
+}
+
+/// Returns the records at `start`, or else those that follow it.
+async fn first_record_set(
+    aws: &Aws,
+    zone: &str,
+    start: &[(&str, &str)],
+) -> Result<Option<RecordSet>, String> {
+    let query = [&[("maxitems", "1")], start].concat();
+    let page: ListResourceRecordSetsResponse =
+        get(aws, &format!("hostedzone/{zone}/rrset"), &query).await?;
+    Ok(page.resource_record_sets.items.into_iter().next().map(RecordSet::normalized))
 }
 
 /// Returns the records of the domain and of all names below it.

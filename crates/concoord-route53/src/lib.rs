@@ -8,6 +8,7 @@
 
 mod api;
 mod aws;
+mod hosted_zone;
 mod keys;
 mod publisher;
 mod records;

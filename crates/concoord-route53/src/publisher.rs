@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::Route53Spec;
 use crate::api;
 use crate::aws::Aws;
-use crate::records::{DesiredRecords, Plan, RecordsVersion};
+use crate::hosted_zone::HostedZone;
+use crate::records::{DesiredRecords, Plan, RecordSet, RecordsVersion};
 
 /// Changes of the view that follow each other within this time are published together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
@@ -109,36 +110,52 @@ impl Publisher {
         // A new client reads the keys again, so that changed keys need no restart of the replica.
         let aws = Aws::new()?;
         let domain = &self.spec.domain;
-        let zone = api::find_hosted_zone_id(&aws, &self.spec).await?;
-        let existing = api::list_record_sets(&aws, &zone, domain).await?;
-        desired.check_ownership(domain, &existing)?;
+        let zone = HostedZone::find(&aws, &self.spec).await?;
+        let existing = api::list_record_sets(&aws, &zone.id, domain).await?;
         let published = RecordsVersion::find(domain, &existing);
+        // Records that this cluster has written before must not go stale: some clients may use them.
+        let is_in_use = published.as_ref().is_some_and(|it| it.cluster == desired.version.cluster);
+        if let Some(obstacle) = zone.obstacle.as_ref().filter(|_| !is_in_use) {
+            return Err(obstacle.clone());
+        }
+        desired.check_ownership(domain, &existing).map_err(|it| format!("in {zone}, {it}"))?;
         if let Some(published) = &published {
             self.check_version(published, &desired.version)?;
         }
-        let text = format!("Route 53 has the records of {}", desired.version);
         // The leader checks all records, since others may have changed them.
         if !is_leader && published.as_ref() == Some(&desired.version) {
-            self.status.send_replace(text);
+            self.report(&desired.version, &zone, &[]);
             return Ok(());
         }
         let Plan { changes, conflicts } = desired.plan(&self.spec, &existing);
         if !changes.is_empty() {
             let comment = format!("ConCoord: {}", desired.version);
-            api::change_record_sets(&aws, &zone, &comment, &changes).await?;
+            api::change_record_sets(&aws, &zone.id, &comment, &changes).await?;
             changes.iter().for_each(|change| tracing::info!("Route 53: {change}"));
         }
-        if conflicts.is_empty() {
-            self.status.send_replace(text);
-        } else {
+        self.report(&desired.version, &zone, &conflicts);
+        Ok(())
+    }
+
+    /// Shows in the replica's status which records the zone has, and logs that if it is new.
+    fn report(&self, version: &RecordsVersion, zone: &HostedZone, conflicts: &[RecordSet]) {
+        let mut text = format!("Route 53 has the records of {version} in {zone}");
+        if !conflicts.is_empty() {
             let names: Vec<String> =
                 conflicts.iter().map(|set| format!("{} {}", set.name, set.kind)).collect();
-            self.warn(format!(
-                "{text}, except {}: an alias, a CNAME or a routing policy has that name. Delete it",
+            text += &format!(
+                ", except {}: an alias, a CNAME or a routing policy has that name. Delete it",
                 names.join(", ")
-            ));
+            );
         }
-        Ok(())
+        if let Some(obstacle) = &zone.obstacle {
+            self.warn(format!("{text}. But {obstacle}"));
+        } else if !conflicts.is_empty() {
+            self.warn(text);
+        } else if *self.status.borrow() != text {
+            tracing::info!("{text}");
+            self.status.send_replace(text);
+        }
     }
 
     /// Fails if the published records are newer than the desired ones. Warns if another cluster

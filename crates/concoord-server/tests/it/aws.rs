@@ -123,9 +123,22 @@ impl Moto {
 
     /// Creates a hosted zone. Returns its id.
     pub(crate) fn zone(&self, name: &str) -> String {
+        self.create_zone(name, "")
+    }
+
+    /// Creates a private hosted zone. Returns its id.
+    pub(crate) fn private_zone(&self, name: &str) -> String {
+        let rest = "<HostedZoneConfig><PrivateZone>true</PrivateZone></HostedZoneConfig>\
+                    <VPC><VPCId>vpc-1</VPCId><VPCRegion>us-east-1</VPCRegion></VPC>";
+        self.create_zone(name, rest)
+    }
+
+    fn create_zone(&self, name: &str, rest: &str) -> String {
         let body = format!(
             "<CreateHostedZoneRequest xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\">\
-             <Name>{name}</Name><CallerReference>{name}</CallerReference></CreateHostedZoneRequest>"
+             <Name>{name}</Name><CallerReference>{name}{}</CallerReference>{rest}\
+             </CreateHostedZoneRequest>",
+            rest.len()
         );
         let reply = exchange(self.address, "POST", "/2013-04-01/hostedzone", &body);
         between(&reply, "<Id>/hostedzone/", "</Id>").unwrap_or_else(|| panic!("{reply}")).to_owned()

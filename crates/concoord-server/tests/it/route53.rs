@@ -168,13 +168,66 @@ fn hosted_zone_has_the_longest_matching_name_unless_it_is_given() {
     let given = ["--hosted-zone", &other];
     wait_for_status(
         &host.start(&[&ROUTE53_OPTIONS[..], &given].concat()),
-        "not permitted in zone other.example",
+        &format!("it is not in the hosted zone other.example ({other})"),
     );
     wait_for_status(
         &host.start(&["-r", "-n", "sub.nowhere.example"]),
         "zone for sub.nowhere.example",
     );
     assert_eq!(moto.values(&zone, DOMAIN, "A"), [""; 0]);
+}
+
+#[test]
+fn private_zone_that_hides_the_public_one_needs_a_choice() {
+    let Some(moto) = Moto::start() else { return };
+    let host = Host::with(environment(moto.address));
+    for (public_name, private_name) in [("a.example", "in.a.example"), ("b.example", "b.example")] {
+        let (public, private) = (moto.zone(public_name), moto.private_zone(private_name));
+        let domain = format!("locks.{private_name}");
+        let undecided = host.start(&["-r", "-n", &domain]);
+        wait_for_status(&undecided, &format!("private hosted zone {private_name} ({private})"));
+        assert_eq!(moto.values(&public, &domain, "A"), [""; 0]);
+        drop(undecided);
+        for (name, id) in [(private_name, &private), (public_name, &public)] {
+            let replica = host.start(&["-r", "-n", &domain, "--hosted-zone", id]);
+            wait_for_status(&replica, &format!(" in the hosted zone {name} ({id})"));
+            assert_eq!(moto.values(id, &domain, "A"), [host.ip.to_string()]);
+        }
+    }
+}
+
+#[test]
+fn domain_at_or_below_a_delegation_is_refused() {
+    let Some(moto) = Moto::start() else { return };
+    let zone = moto.zone("org.example");
+    moto.put(&zone, "team.org.example", "NS", "ns.elsewhere.example");
+    let host = Host::with(environment(moto.address));
+    for (domain, options) in [
+        ("team.org.example", &[][..]),
+        ("a.b.team.org.example", &[]),
+        ("a.team.org.example", &["--hosted-zone", &zone]),
+    ] {
+        let replica = host.start(&[&["-r", "-n", domain], options].concat());
+        wait_for_status(&replica, &format!("org.example ({zone}) delegates team.org.example "));
+        assert_eq!(moto.values(&zone, domain, "A"), [""; 0]);
+    }
+    // Route 53 lists the delegation right after this name.
+    let replica = host.start(&["-r", "-n", "tea.org.example"]);
+    wait_for_status(&replica, &format!(" in the hosted zone org.example ({zone})"));
+    assert!(!replica.log().contains("delegates"));
+}
+
+#[test]
+fn cluster_keeps_its_records_up_to_date_and_warns_if_they_are_hidden() {
+    let Some(moto) = Moto::start() else { return };
+    let zone = moto.zone(DOMAIN);
+    let host = Host::with(environment(moto.address));
+    let first = host.start(&ROUTE53_OPTIONS);
+    wait_for_status(&first, "Route 53 has the records");
+    moto.private_zone(DOMAIN);
+    let second = host.join(&[&first]);
+    wait_for_status(&first, ". But the private hosted zone counterdomain.com");
+    until("the records follow", || services(&moto, &zone).0 == ports(&[&first, &second]));
 }
 
 #[test]
@@ -193,7 +246,7 @@ fn faults_of_aws_are_reported_and_do_not_affect_calls() {
         (error(403, "ExpiredToken", "It expired."), "renew the keys"),
         (error(403, "AccessDenied", "User is not authorized."), "route53:ChangeResourceRecordSets"),
         (zones(""), "no public hosted zone for counterdomain.com"),
-        (zones(&private), "no public hosted zone for counterdomain.com"),
+        (zones(&private), "the private hosted zone counterdomain.com (Z1)"),
         (zones(&zone.repeat(2)), "several hosted zones named counterdomain.com (Z1, Z1)"),
         (error(400, "Throttling", "Rate exceeded"), "Throttling (Rate exceeded)"),
         (error(503, "ServiceUnavailable", "Try later"), "ServiceUnavailable (Try later)"),
