@@ -56,6 +56,11 @@ FAULTS = [
 ]
 VARIANTS = [
     ("found by pickle", "plain data", "def __init__(self):\n self.form = struct.Struct('i')"),
+    ("proxy_for", "proxies", "def f(self, at):\n concoord.proxy_for(Shop)(at, name='b').f(at)"),
+    ("asyncio proxy_for", "proxies", "def f(self, at):\n concoord.aio.proxy_for(Shop)(at)"),
+    ("built-in proxy", "proxies", "def f(self, at):\n concoord.proxy.Counter(at).increment()"),
+    ("imported proxy", "proxies", "def f(self):\n from concoord.proxy.log import Log\n Log('')"),
+    ("asyncio proxy", "proxies", "def f(self):\n from concoord.aio import Lock\n Lock('')"),
     ("one hook", "both", "def __concoord_snapshot__(self): pass"),
     ("local import", "as an argument", "def f(self):\n from os import getpid as p\n return p()"),
     ("global statement", "attribute of self", "def f(self):\n global total\n total = 1"),
@@ -68,6 +73,7 @@ VARIANTS = [
 ]
 HARMLESS = [
     "def f(self): return time.time(), random.random(), uuid.uuid4(), hash('a'), list({'a', 'b'})",
+    "def f(self):\n from concoord.proxy.schedule import Run\n return Run, concoord.Proxy",
     "def f(self, id, open, os): return id, open(), os.environ",
     "def f(self, thread: threading.Thread, keys=[]): return [SEEN[key] for key in keys]",
     "def f(self): self.items = sorted((each for each in self.items), key=lambda each: -each)",
@@ -158,6 +164,12 @@ def test_only_reached_code_of_other_modules_is_checked(capsys):
     assert main(["--json", "shop.Shop"]) == 14
     found = [(each["file"], each["line"]) for each in json.loads(capsys.readouterr().out)]
     assert found == [("taxes.py", 2), ("taxes.py", 6)]
+
+
+def test_generated_proxy_is_reported_where_a_method_uses_it():
+    Path("bankproxy.py").write_text("from concoord import Proxy\nclass Bank(Proxy): pass\n")
+    Path("shop.py").write_text("import bankproxy\nclass Shop:\n def f(self): bankproxy.Bank('')\n")
+    assert [each[:3] for each in check(load_class("shop.Shop"))] == [("shop.py", 3, "network")]
 
 
 def test_fault_of_library_base_is_reported_at_the_class():

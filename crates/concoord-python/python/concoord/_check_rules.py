@@ -6,9 +6,13 @@ No rule covers time, random numbers, UUIDs or the order of sets: workers make th
 from __future__ import annotations
 
 import ast
+import contextlib
+import pkgutil
 import re
-from typing import TYPE_CHECKING
+import sys
+from typing import TYPE_CHECKING, Any
 
+from concoord import _aio, _proxy
 from concoord._state import RESTORE, SNAPSHOT
 
 if TYPE_CHECKING:
@@ -20,7 +24,7 @@ REMEDIES = {
     "host": "Get the value in the client, and pass it as an argument.",
     "address": "Identify objects by a counter or by uuid.uuid4().",
     "file": "Use the file in the client, and pass its contents as an argument or a result.",
-    "network": "Use the network in the client, and pass the outcome as an argument.",
+    "network": "Use the network and proxies in the client, and pass the outcome as an argument.",
     "process": "Do the work in the method itself, or in the client.",
     "sleep": "Use concoord.call_later, or sleep in the client.",
     "finalizer": "Clean up in an ordinary method, or in __concoord_lost__.",
@@ -47,13 +51,15 @@ NAMES = [
     ("network", "uses the network", r"""socket\.(socket|create_\w+|gethostby\w+|getaddrinfo)
         | urllib\.request\.url(open|retrieve) | http\.client\.HTTPS?Connection
         | (requests|httpx)\.(get|put|post|patch|delete|head|request|Session|Client)
-        | smtplib\.SMTP(_SSL)? | concoord\.(connect|proxy_for)"""),
+        | smtplib\.SMTP(_SSL)?"""),
     ("process", "runs outside the call", r"""subprocess\.(Popen|[a-z_]+) | asyncio\.run
         | os\.(system|popen|fork|kill|exec\w+|spawn\w+) | multiprocessing\.(Process|Pool)
         | threading\.(Thread|Timer) | _thread\.start\w+ | concurrent\.futures\.\w+Executor"""),
     ("sleep", "waits, but time does not pass during a call", r"(time|asyncio)\.sleep"),
     ("finalizer", "runs at a different time on each replica", r"weakref\.finalize"),
 ]  # fmt: skip
+PROXY_FUNCTIONS = r"concoord\.(connect|Session|(aio\.)?proxy_for)"
+PROXY_MODULES = r"concoord\.(proxy|aio)\.[\w.]+"
 UNPICKLABLE = r"""threading\.(R?Lock|Condition|Event|\w*Semaphore|Barrier|local) | queue\.\w*Queue
     | weakref\.(ref|proxy|Weak\w+) | open | memoryview | types\.MappingProxyType"""
 CONTAINERS = r"collections\.defaultdict | functools\.partial"
@@ -103,6 +109,21 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
     for rule, problem, pattern in NAMES:
         if name and _matches(pattern, name):
             yield rule, f"{name} {problem}"
+    if _matches(PROXY_FUNCTIONS, name) or _is_proxy(name):
+        yield "network", f"{name} calls a cluster, which a method can't do"
+
+
+def _is_proxy(name: str) -> bool:
+    """Return whether a full name stands for a proxy or its class. It imports no user's module."""
+    module, _, attribute = name.rpartition(".")
+    value: Any = getattr(sys.modules.get(module), "__dict__", {}).get(attribute)
+    if _matches(PROXY_MODULES, name):
+        # A method may import the module itself, and classes are created at their first use.
+        with contextlib.suppress(ImportError, AttributeError, ValueError):
+            value = pkgutil.resolve_name(name)
+    # Not `isinstance`, which would run the code of lazy objects.
+    cls = value if issubclass(type(value), type) else type(value)
+    return issubclass(cls, (_proxy.Proxy, _aio.Proxy)) and module != "concoord"
 
 
 def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:

@@ -1,4 +1,4 @@
-"""Fixtures for pytest, which finds them through the entry point of the package."""
+"""The plugin for pytest, which finds it through the entry point of the package."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from concoord import _findings
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -32,3 +33,32 @@ def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
             return clusters.enter_context(Cluster(size, cls, **options))
 
         yield start
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Collect what `concoord check` finds when test clusters start."""
+    collector = _findings.Collector()
+    _findings.collectors.append(collector)
+    config.add_cleanup(lambda: _findings.collectors.remove(collector))
+    config.pluginmanager.register(_Summary(collector))
+
+
+class _Summary:
+    """Shows each finding once, at the end of the run."""
+
+    def __init__(self, collector: _findings.Collector) -> None:
+        self._collector = collector
+        self._reported: list[str] = []
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        # With pytest-xdist, only the reports reach the process that prints the summary.
+        if self._collector.findings:
+            vars(report)["concoord_findings"] = self._collector.findings
+            self._collector.findings = []
+        self._reported += getattr(report, "concoord_findings", [])
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if findings := dict.fromkeys(self._reported + self._collector.findings):
+            terminalreporter.section(_findings.TITLE, yellow=True)
+            terminalreporter.line("\n".join(findings))

@@ -31,6 +31,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from concoord._findings import checking
 from concoord._interface import module_name
 from concoord._proxy import Proxy
 from concoord.proxy import Counter
@@ -177,6 +178,9 @@ class Cluster:
 
     The `with` statement starts the replicas. Each has its own loopback address, if the system has
     several. The end of the block kills them.
+
+    The start also runs `concoord check` on your classes. Its findings appear in the summary of
+    pytest, or else on standard error. They raise no exception and no warning.
     """
 
     def __init__(
@@ -301,8 +305,10 @@ class Cluster:
         """Start the replicas, and wait until all of them serve."""
         try:
             self._folder = Path(self._files.enter_context(_folder()))
-            for index in range(self.size):
-                self._add(self._folder / str(index))
+            classes = [self.object, *self.other_classes]
+            with checking(_PROGRAM, classes, _environment(clock=self._folder / _CLOCK)):
+                for index in range(self.size):
+                    self._add(self._folder / str(index))
         except BaseException:
             self._close()
             raise

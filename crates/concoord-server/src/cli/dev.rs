@@ -19,16 +19,20 @@ use concoord_gateway::{FaultInjection, GatewayConfig};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
 use self::replica_process::ReplicaProcess;
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{Exit, Failure};
 use super::output::{note, say};
-use super::{address_options, gateway, python, replica, runtime, upgrade};
+use super::{address_options, check, gateway, python, replica, runtime, upgrade};
 use crate::config::WorkerSpec;
 
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long `concoord check` may delay the start, or the next upgrade.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The classes of the Python package that the cluster hosts, besides the user's class.
 const READY_MADE: [&str; 2] =
@@ -123,11 +127,14 @@ async fn serve(
     interface: &Interface,
 ) -> Result<(), Failure> {
     let files = reload::scan().await;
+    // The replicas start meanwhile.
+    let findings = cluster.findings().await;
     for replica in &**replicas {
         replica.wait_until_serving().await?;
     }
     let gateway = listener.local_addr().map_err(Failure::failed)?;
     say(instructions(cluster, interface, gateway, &token));
+    findings.inspect(|text| note(text));
     let replicas = Rc::clone(replicas);
     let inject = Box::new(move |address: &_, fault| {
         replicas.iter().any(|replica| replica.inject(address, fault))
@@ -213,6 +220,25 @@ impl DevCluster {
 
     fn bootstrap(&self) -> String {
         self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// Runs `concoord check`. Returns a text for the user, unless the class has no problems.
+    async fn findings(&self) -> Option<String> {
+        let class = &self.class;
+        if class.starts_with("concoord.") {
+            return None;
+        }
+        let mut command = Command::from(check::command(&self.python));
+        command.arg(class).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        match timeout(CHECK_TIMEOUT, command.output()).await {
+            Ok(Ok(output)) if output.status.success() => None,
+            Ok(Ok(output)) if output.status.code() == Some(Exit::Findings as i32) => {
+                let findings = String::from_utf8_lossy(&output.stdout);
+                Some(format!("\nconcoord check found problems:\n{}", findings.trim_end()))
+            }
+            _ => Some(format!("\nThe check has no result: run `concoord check {class}`.")),
+        }
     }
 
     /// Returns a subcommand of this program for this cluster. Its process does not get the

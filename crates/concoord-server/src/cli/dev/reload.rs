@@ -1,4 +1,4 @@
-//! Upgrades the cluster when a Python file changes.
+//! Upgrades the cluster when a Python file changes, and checks the new version.
 //!
 //! It polls, since a file that the class will import next can't be watched before it exists.
 
@@ -42,6 +42,7 @@ async fn upgrade(cluster: &DevCluster) {
             let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
             if result.get("upgraded") == Some(&Json::Bool(true)) {
                 note(format!("The replicas now run the new version of {class}."));
+                cluster.findings().await.inspect(|text| note(text));
             }
         }
         Ok(output) => note(format!(
