@@ -149,7 +149,7 @@ def test_result_without_encoding_is_an_error_of_its_call(worker: WorkerProcess) 
 
 
 def test_malformed_arguments_are_refused(worker: WorkerProcess) -> None:
-    message = frames.varint(1) * 2 + frames.varint(0) * 2 + frames.varint(1)
+    message = frames.varint(1) * 2 + frames.varint(0) * 2 + bytes([frames.VERSION, 1])
     message += frames.varint(1) * 3 + frames.varint(0) + frames.text("") * 2
     message += frames.text("increment") + frames.text(b"\xff\xff")
     malformed = 9
