@@ -2,7 +2,7 @@
 
 - Time is that of the current log entry, and does not advance during a call.
 - Random numbers and UUIDs are derived from the entry and the step.
-- Files to write, sockets, processes and threads raise `NonDeterministicError`.
+- Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
 
 `install` patches the standard library before the modules of hosted classes are imported. The random
 numbers are not secret: anyone who can read the log can compute them.
@@ -11,8 +11,9 @@ numbers are not secret: anyone who can read the log can compute them.
 from __future__ import annotations
 
 import _thread
-import copyreg
-import datetime as datetime_module
+import contextlib
+import datetime
+import gc
 import hashlib
 import os
 import random as random_module
@@ -20,9 +21,15 @@ import sys
 import threading
 import time as time_module
 import uuid as uuid_module
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
+from concoord import _version
+from concoord._concoord import Worker
 from concoord.exception import NonDeterministicError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from importlib.machinery import ModuleSpec
 
 _REFUSED_EVENTS = (
     "os.", "shutil.", "socket.", "subprocess.", "pty.", "tempfile.", "_thread.",
@@ -89,6 +96,17 @@ def end() -> None:
     _guarded = False
 
 
+@contextlib.contextmanager
+def unguarded() -> Iterator[None]:
+    """Allow all operations for a while, also during a step."""
+    global _guarded
+    before, _guarded = _guarded, False
+    try:
+        yield
+    finally:
+        _guarded = before
+
+
 def install() -> None:
     """Patch the standard library, permanently."""
     _install_time()
@@ -96,6 +114,8 @@ def install() -> None:
     _install_random()
     _install_uuid()
     _install_threads()
+    _install_imports()
+    Worker.guard_clients(_refuse_proxy)
     sys.addaudithook(_audit)
 
 
@@ -109,6 +129,15 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
             _refuse(f"open {arguments[0]!r} for writing")
     elif event.startswith(_REFUSED_EVENTS) and event not in _HARMLESS_EVENTS:
         _refuse(f"do this ({event})")
+
+
+def _refuse_proxy() -> None:
+    if _guarded and _version.current >= _version.V2:
+        message = (
+            "a replicated object can't use a proxy: each replica would make the call, and the "
+            "cluster would wait for itself. Make both calls in the client"
+        )
+        raise NonDeterministicError(message)
 
 
 def _refuse(action: str) -> NoReturn:
@@ -151,75 +180,60 @@ def _install_time() -> None:
     patch.sleep = guarded_sleep
 
 
-class _Replacement(type):
-    """The metaclass of a class that replaces a real one, such as `datetime`.
-
-    `isinstance` and `issubclass` treat both as the same class.
-    """
-
-    _for: type
-
-    def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, cls._for if "_for" in vars(cls) else cls)
-
-    def __subclasscheck__(cls, subclass: type) -> bool:
-        return issubclass(subclass, cls._for) if "_for" in vars(cls) else cls in subclass.__mro__
-
-
 def _install_datetime() -> None:
-    # The compiled `datetime` reads the system's clock itself, and its classes can't be patched. So
-    # other classes take their place. They create instances of the real classes, so that types and
-    # pickles are the same as elsewhere.
-    real: Any = datetime_module.datetime
-    utc = datetime_module.timezone.utc
-
-    def now(cls: Any, tz: datetime_module.tzinfo | None = None) -> Any:
+    def now(cls: Any, tz: datetime.tzinfo | None = None) -> Any:
         at = cls.fromtimestamp(_time_ns // 1_000_000_000, tz)
         return at.replace(microsecond=_time_ns // 1_000 % 1_000_000)
 
     def utcnow(cls: Any) -> Any:
-        return now(cls, utc).replace(tzinfo=None)
+        return now(cls, datetime.timezone.utc).replace(tzinfo=None)
 
     def today(cls: Any) -> Any:
-        return now(cls)
-
-    replacement = _replace_class(
-        real, now=classmethod(now), utcnow=classmethod(utcnow), today=classmethod(today)
-    )
-    real_date: Any = datetime_module.date
-
-    def date_today(cls: Any) -> Any:
         return cls.fromtimestamp(_time_ns // 1_000_000_000)
 
-    patch: Any = datetime_module
-    patch.datetime = replacement
-    patch.date = _replace_class(real_date, today=classmethod(date_today))
+    _set_class_methods(datetime.datetime, now=now, utcnow=utcnow, today=lambda cls: now(cls))
+    _set_class_methods(datetime.date, today=today)
 
 
-def _replace_class(real: Any, **methods: Any) -> Any:
-    def new(cls: Any, *args: Any, **kwargs: Any) -> Any:
-        return real.__new__(real if cls is replacement else cls, *args, **kwargs)
+def _set_class_methods(cls: type, **functions: Any) -> None:
+    """Replace methods of a compiled class, which refuses `setattr`.
 
-    names = {
-        **methods, "__new__": new, "__doc__": real.__doc__, "__module__": "datetime", "_for": real,
-    }  # fmt: skip
-    for name in ("fromtimestamp", "fromisoformat", "fromordinal", "fromisocalendar", "combine",
-                 "strptime", "utcfromtimestamp"):  # fmt: skip
-        if hasattr(real, name):
-            names[name] = classmethod(_as_real(real, name, lambda: replacement))
-    replacement: Any = _Replacement(real.__name__, (real,), names)
-    # A pickle refers to the class by its module, where the replacement is found.
-    copyreg.pickle(real, lambda value: (replacement, value.__reduce_ex__(4)[1]))
-    return replacement
+    The class itself must stay: compiled packages, such as pandas, rely on its layout.
+    """
+    (attributes,) = gc.get_referents(vars(cls))
+    for name, function in functions.items():
+        # The interpreter may still refer to the replaced method, so that must stay alive.
+        function.replaced = attributes.get(name)
+        attributes[name] = classmethod(function)
+    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # noqa: SLF001
 
 
-def _as_real(real: Any, name: str, replacement: Any) -> Any:
-    def make(cls: Any, *args: Any, **kwargs: Any) -> Any:
-        if cls is replacement():
-            return getattr(real, name)(*args, **kwargs)
-        return getattr(super(replacement(), cls), name)(*args, **kwargs)
+def _install_imports() -> None:
+    """Run the code of a module apart from the step that imports it.
 
-    return make
+    A worker runs this code once, in whichever step needs the module first. That is another step on
+    a replica that has restarted since. So it must see nothing of the step, and use up nothing.
+    """
+    bootstrap: Any = sys.modules["_frozen_importlib"]
+    load = bootstrap._load_unlocked  # noqa: SLF001 - all imports of new modules pass through it
+
+    def load_apart(spec: ModuleSpec) -> Any:
+        global _time_ns
+        if _version.current < _version.V2:
+            # Index 0 is the creation of the first objects, when the version is not known yet.
+            with unguarded() if _index == 0 else contextlib.nullcontext():
+                return load(spec)
+        time_ns, step_draws = _time_ns, dict(vars(draws))
+        _time_ns = 0
+        draws.reset(f"import {spec.name}".encode())
+        try:
+            with unguarded():
+                return load(spec)
+        finally:
+            _time_ns = time_ns
+            vars(draws).update(step_draws)
+
+    bootstrap._load_unlocked = load_apart  # noqa: SLF001
 
 
 def _install_random() -> None:

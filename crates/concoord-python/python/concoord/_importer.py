@@ -140,7 +140,7 @@ class Importer:
         # `__file__` and `__path__` are those on this host, if there are any: data files and
         # extension modules are not replicated.
         origin = (on_host.origin if on_host else None) or file
-        loader = _Loader(name, file, self.sources[file])
+        loader = _Loader(name, file, self.sources[file], origin)
         spec = ModuleSpec(name, loader, origin=origin)
         spec.has_location = True
         if file.endswith("/__init__.py"):
@@ -152,9 +152,14 @@ class Importer:
 class _Loader(SourceFileLoader):
     """Loads a module from its text, without `__pycache__`."""
 
-    def __init__(self, name: str, file: str, text: bytes) -> None:
+    def __init__(self, name: str, file: str, text: bytes, origin: str) -> None:
         super().__init__(name, file)
         self._text = text
+        self._origin = origin
+
+    def get_resource_reader(self, name: str | None = None) -> Any:
+        # `importlib.resources` reads the files beside the module on this host.
+        return SourceFileLoader(self.name, self._origin).get_resource_reader(name)
 
     def get_data(self, path: str) -> bytes:
         return self._text if path == self.path else super().get_data(path)
