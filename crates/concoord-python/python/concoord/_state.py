@@ -14,6 +14,7 @@ import pickle
 import struct
 from typing import TYPE_CHECKING, Any
 
+from concoord import _by_name, _pickling, _version
 from concoord._load import LoadError
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class ObjectSerializer:
         Otherwise the first snapshot would fail, perhaps hours later.
         """
         try:
-            value = pickle.dumps(self.to_value(instance), 5)
+            value = _pickling.dumps(self.to_value(instance))
             self.from_value(pickle.loads(value))  # noqa: S301 - pickled here
         except Exception as error:
             part = SNAPSHOT if self._has_hooks else _unpicklable_part(instance, "self", set())
@@ -80,8 +81,11 @@ class StateSerializer:
         self._serializer_of = serializer_of
 
     def dump(self, state: State) -> bytes:
-        """Pickle the state."""
-        return pickle.dumps(self._to_value(state), 5)
+        """Pickle the state for a checkpoint."""
+        if _version.current < _version.V2:
+            # A checkpoint reorders sets. So it must fail for a deep state if it fails on 2.0.
+            return pickle.dumps(self.to_value(state), _pickling.PROTOCOL)
+        return _pickling.dumps(self.to_value(state))
 
     def load(self, pickled: bytes) -> State:
         """Restore what `dump` returned."""
@@ -104,15 +108,24 @@ class StateSerializer:
         """
 
         def write(pipe: _Pipe) -> bool:
-            pickled = self.dump(state)
+            pickled = _pickling.dumps(self.to_value(state))
             # Hide all existing objects from `gc.get_objects`.
             gc.disable()
             gc.freeze()
             restored = self.load(pickled)
             del pickled
             has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
-            pickle.dump(self._to_value(restored), pipe, 5)
+            pipe.write(_pickling.dumps(self.to_value(restored)))
             return has_sets
+
+        return _fork(write, to, status)
+
+    def export(self, state: State, to: int, status: int) -> int:
+        """Write the state for other code, in a forked process. Return the id of the process."""
+
+        def write(pipe: _Pipe) -> bool:
+            pipe.write(_pickling.dumps(self.to_value(state), _by_name.reduce))
+            return False
 
         return _fork(write, to, status)
 
@@ -125,7 +138,8 @@ class StateSerializer:
 
         return _fork(write, to, status)
 
-    def _to_value(self, state: State) -> Any:
+    def to_value(self, state: State) -> Any:
+        """Return the value to pickle."""
         objects, waits = state
         values = [(key, self._serializer_of(key).to_value(each)) for key, each in objects.items()]
         return values, waits
@@ -202,7 +216,7 @@ def _parts(value: Any) -> Iterator[tuple[str, Any]]:
 
 def _can_pickle(value: Any) -> bool:
     try:
-        pickle.loads(pickle.dumps(value, 5))  # noqa: S301 - pickled here
+        pickle.loads(_pickling.dumps(value))  # noqa: S301 - pickled here
     except Exception:
         return False
     return True

@@ -12,13 +12,12 @@ import functools
 import hashlib
 import importlib
 import os
-import pickle
 import signal
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback, _version, _waits
+from concoord import _by_name, _pickling, _traceback, _version, _waits
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
 from concoord._fingerprint import fingerprint, imported_since, references
 from concoord._importer import Importer
@@ -82,6 +81,12 @@ class HostedClass:
         with _waits.separate():
             return self.create()
 
+    def digest(self, instance: Any) -> bytes:
+        """Return a digest of the state of an object."""
+        # A deep state is pickled by a thread.
+        with self._world.unguarded():
+            return hashlib.sha256(_pickling.dumps(self.serializer.to_value(instance))).digest()
+
 
 class Host:
     """The objects of the worker. `src/worker.rs` calls these methods."""
@@ -134,6 +139,8 @@ class Host:
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in names)))
         importer.finish()
+        # Methods may import more modules, and must not write files.
+        sys.dont_write_bytecode = True
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         return [hosted.interface for hosted in classes], code, importer.sources
@@ -247,7 +254,7 @@ class Host:
 
     def export(self, to: int, status: int) -> int:
         """Write the state like `snapshot`, for a worker with other code."""
-        return self._states.write(self._state(), to, status)
+        return self._states.export(self._state(), to, status)
 
     def normalize(self, to: int, status: int) -> int:
         """Replace the objects by restored ones, and write their state like `snapshot`.
@@ -272,8 +279,16 @@ class Host:
 
         `migration` contains the id of the upgrade, its time, and its log time.
         """
+        upgrade, time_ms, clock_ms = migration
+        if _version.current >= _version.V2:
+            # The defaults of new fields may use the time and random numbers.
+            self._world.begin(upgrade, time_ms)
+            self._world.end()
+            self._draws.step = ("loading",)
         try:
             self.restore(pipe)
+        except MigrationError:
+            raise
         except BaseException as error:
             message = f"the new code can't restore the objects:\n{_traceback.user_text(error)}"
             if "Can't get attribute" in str(error):
@@ -281,13 +296,17 @@ class Host:
             raise MigrationError(message) from error
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
         waits = _waits.current()
-        upgrade, time_ms, waits.clock = migration
+        waits.clock = clock_ms
         self._world.begin(upgrade, time_ms)
         for key, instance in self._objects.items():
             waits.key, self._draws.step = key, ("migration", key)
             migrate(instance, key[1])
-            check_attributes(instance, samples[key[0]])
+        waits.key, self._draws.step = None, ("defaults",)
+        _by_name.set_defaults()
         self._world.end()
+        _by_name.check(lambda: self._states.to_value(self._state()))
+        for key, instance in self._objects.items():
+            check_attributes(instance, samples[key[0]])
         check_waits(waits, self._objects, can_wake=self.passes_commands)
 
     def _state(self) -> State:
@@ -316,7 +335,7 @@ class Host:
         for name in hosted.with_command:
             bound[name] = _with_command(bound[name])
         for name in hosted.checked:
-            bound[name] = _checked(bound[name], lambda: hosted.serializer.to_value(instance))
+            bound[name] = _checked(bound[name], lambda: hosted.digest(instance))
         return {**bound, INIT: functools.partial(self._init, key)}
 
     def _create(self, key: Key, /, *args: Any, **kwargs: Any) -> Any:
@@ -373,11 +392,8 @@ def _with_command(method: Any) -> Any:
     return call
 
 
-def _checked(method: Any, state: Callable[[], Any]) -> Any:
+def _checked(method: Any, digest: Callable[[], bytes]) -> Any:
     """Wrap a read-only method so that it raises an error if it changes the object."""
-
-    def digest() -> bytes:
-        return hashlib.sha256(pickle.dumps(state(), 5)).digest()
 
     def call(*args: Any, **kwargs: Any) -> Any:
         before = digest()

@@ -1,0 +1,370 @@
+"""Passes stored values to a new version of their class, by the names of their fields.
+
+Pickle stores named tuples and some dataclasses by position, and enums by value. After an edit of
+such a class, the values would land in other fields. So an upgrade has these steps:
+
+1. The old worker pickles the state with `reduce`, which adds the names of the fields.
+2. The new worker loads it. The pickle calls the functions `_load_*`, which match the names. If the
+   new class can't hold the old values, a stand-in holds them.
+3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
+4. `set_defaults` fills the new fields that still have no value.
+5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
+   an object that lacks a new field.
+
+Defaults come after the migration, so that it can tell with `hasattr` what it has to set. Named
+tuples and objects that are hashed by their fields can't wait, and get them in step 2.
+
+A class with its own `__reduce__` or `__setstate__` defines its format itself.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import enum
+import functools
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord import _pickling
+from concoord._fields import fields_of, is_model, is_named_tuple
+from concoord._migration import MIGRATE, MigrationError
+from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+Names = tuple[str, ...]
+Values = dict[str, Any]
+
+LIBRARIES = {"dataclasses", "attr._make", "pydantic.main", "pydantic.root_model"}
+"""The modules whose `__getstate__` and `__setstate__` this module replaces."""
+
+EXTRA, PRIVATE, FIELDS_SET = "__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__"
+CACHED_HASH = "_attrs_cached_hash"
+
+
+class Format(enum.Enum):
+    """The form of the state that `__getstate__` returns."""
+
+    ATTRIBUTES = enum.auto()
+    """A dict, or a pair of a dict and the slots."""
+    POSITIONS = enum.auto()
+    """A sequence in the order of the fields."""
+    MODEL = enum.auto()
+    """The dict of a pydantic model, which contains its `__dict__`."""
+
+
+class Change(NamedTuple):
+    """How the fields of a class have changed."""
+
+    added: Names
+    removed: Names
+
+
+class _Findings:
+    """What remains to do for the state that was loaded."""
+
+    def __init__(self) -> None:
+        self.changes: dict[type, Change] = {}
+        self.without_defaults: list[tuple[Any, Names]] = []
+        self.stand_ins: dict[str, str] = {}
+        """For the name of each class, why some of its objects are stand-ins."""
+
+
+_findings = _Findings()
+
+
+def reduce(value: Any) -> Any:
+    """Reduce an object for `pickle`, with the names of its fields."""
+    cls: Any = type(value)
+    reducer = _reducer_of(cls)
+    return NotImplemented if reducer is None else reducer(value)
+
+
+def set_defaults() -> None:
+    """Set the new fields of the loaded objects to their defaults, unless they have a value."""
+    for instance, names in _findings.without_defaults:
+        _set_defaults(instance, names)
+
+
+def check(state: Callable[[], Any]) -> None:
+    """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
+    global _findings
+    findings, _findings = _findings, _Findings()
+
+    def visit(value: Any) -> Any:
+        if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
+            raise MigrationError(findings.stand_ins[value.__concoord_class__])
+        if type(value) in findings.changes:
+            _check(value, findings.changes[type(value)])
+        return NotImplemented
+
+    if findings.changes or findings.stand_ins:
+        # Pickle visits exactly the objects that are stored.
+        _pickling.dumps(state(), visit)
+
+
+@functools.cache
+def _reducer_of(cls: Any) -> Callable[[Any], Any] | None:
+    if issubclass(cls, enum.Enum):
+        return _reduce_member
+    has_own_format = (
+        (cls.__reduce_ex__, cls.__reduce__) != (object.__reduce_ex__, object.__reduce__)
+        or cls in copyreg.dispatch_table
+        or cls.__module__ in {"builtins", "pickle"}
+        or issubclass(cls, type)
+    )
+    if has_own_format:
+        return None
+    if is_named_tuple(cls):
+        return _reduce_tuple
+    form = Format.ATTRIBUTES
+    if is_model(cls):
+        form = Format.MODEL
+    elif _module_of(cls, "__getstate__") in LIBRARIES:
+        form = Format.POSITIONS
+    return functools.partial(_reduce_object, form.name, tuple(fields_of(cls) or ()))
+
+
+def _reduce_member(member: Any) -> Any:
+    cls = type(member)
+    if cls.__members__.get(member._name_) is member:
+        return _load_member, (cls, member._name_, member._value_)
+    if not isinstance(member, enum.Flag):
+        return NotImplemented  # `_missing_` has created it
+    bits, rest = {}, member._value_
+    for name, flag in cls.__members__.items():
+        if flag._value_ and flag._value_ & rest == flag._value_:
+            bits[name], rest = flag._value_, rest & ~flag._value_
+    return _load_flags, (cls, bits, rest)
+
+
+def _reduce_tuple(value: Any) -> Any:
+    values = dict(zip(value._fields, value, strict=True))
+    return _load_tuple, (type(value), values), getattr(value, "__dict__", None) or None
+
+
+def _reduce_object(form: str, names: Names, value: Any) -> Any:
+    reduced = value.__reduce_ex__(_pickling.PROTOCOL)
+    _, arguments, state, items, pairs = reduced
+    if len(arguments) > 1 or items is not None or pairs is not None:
+        return reduced  # its base is a container or another built-in class
+    # In two steps, since the state may refer to the object.
+    return _load_object, (type(value), names), (form, names, state), None, None, _load_state
+
+
+def _load_member(cls: Any, name: str, value: Any) -> Any:
+    member = getattr(cls, "__members__", {}).get(name)
+    if member is not None:
+        return member
+    reason = (
+        f"stored objects contain {cls.__qualname__}.{name}, which the new code lacks: keep the "
+        f"member, also as an alias of another one, or replace its uses in {MIGRATE}"
+    )
+    return Record(_stand_in(cls, ENUM, reason), {"name": name, "value": value}, {})
+
+
+def _load_flags(cls: Any, bits: dict[str, int], rest: int) -> Any:
+    members = [_load_member(cls, name, value) for name, value in bits.items()]
+    if any(type(member) is Record for member in members):
+        origin = Origin(ENUM, True, False, cls.__module__, cls.__qualname__)
+        return Record(origin, {"name": "|".join(bits), "value": sum(bits.values()) | rest}, {})
+    return functools.reduce(cls.__or__, members, cls(rest))
+
+
+def _load_tuple(cls: Any, values: Values) -> Any:
+    names = tuple(values)
+    if not issubclass(cls, tuple):
+        instance = _load_object(cls, names)
+        _load_state(instance, (Format.ATTRIBUTES.name, names, values))
+        return instance
+    fields, (added, removed) = fields_of(cls) or {}, _change(cls, names)
+    required = [name for name in added if fields[name] is None]
+    if removed or required:
+        problem = _removed(cls, removed[0]) if removed else _required(cls, required[0])
+        return Row(_stand_in(cls, NAMED_TUPLE, f"{problem}, or replace them in {MIGRATE}"), values)
+    values.update((name, default(None)) for name in added if (default := fields[name]))
+    return tuple.__new__(cls, [values[name] for name in fields or names])
+
+
+def _load_object(cls: Any, names: Names) -> Any:
+    removed = _change(cls, names).removed
+    if issubclass(cls, (tuple, enum.Enum)):
+        problem = (
+            f"stored objects of {cls.__qualname__} are of another kind: keep the kind of class"
+        )
+    elif removed and _is_immutable(cls) and not _has_own_setstate(cls):
+        problem = _removed(cls, removed[0])
+    else:
+        return cls.__new__(cls)
+    return Record(_stand_in(cls, DATACLASS, f"{problem}, or replace them in {MIGRATE}"), {}, {})
+
+
+def _load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
+    form, names, state = stored
+    cls: Any = type(instance)
+    if cls is Record:
+        values = _values(Format[form], names, state)
+        fields = {name: values.pop(name) for name in names if name in values}
+        Record.__init__(instance, instance.__concoord_origin__, fields, values)
+        return
+    if not _has_own_setstate(cls):
+        _set_values(instance, _values(Format[form], names, state))
+    elif state is not None:
+        instance.__setstate__(state)
+    change = _change(cls, names)
+    if change.added or change.removed:
+        _findings.changes[cls] = change
+        if _is_hashed_by_fields(cls):
+            _set_defaults(instance, change.added)
+        else:
+            _findings.without_defaults.append((instance, change.added))
+
+
+def _values(form: Format, names: Names, state: Any) -> Values:
+    """Return the attributes in the result of `__getstate__`."""
+    if form is Format.MODEL:
+        return {
+            **state["__dict__"],
+            **{key: state.get(key) for key in (EXTRA, PRIVATE, FIELDS_SET)},
+        }
+    if state is None or isinstance(state, dict):
+        return dict(state or {})
+    if form is Format.POSITIONS:
+        return dict(zip(names, state, strict=True))
+    attributes, slots = state
+    return {**(attributes or {}), **(slots or {})}
+
+
+def _set_values(instance: Any, values: Values) -> None:
+    """Set attributes without running code of the class, as pickle does."""
+    cls: Any = type(instance)
+    fields, slots = fields_of(cls) or {}, _slots_of(cls)
+    if FIELDS_SET in values or FIELDS_SET in slots:
+        _adapt_to_model(cls, values)
+    if CACHED_HASH in slots:
+        values[CACHED_HASH] = None
+    for name in {**fields, **values}:
+        if name not in values:
+            continue
+        if name in slots:
+            slots[name].__set__(instance, values[name])
+        elif cls.__dictoffset__:
+            object.__getattribute__(instance, "__dict__")[name] = values[name]
+        elif name != CACHED_HASH:
+            message = (
+                f"stored objects of {cls.__qualname__} have the attribute '{name}', for which the "
+                "new class has no slot: add one, or delete the attribute in an upgrade before"
+            )
+            raise MigrationError(message)
+
+
+def _adapt_to_model(cls: Any, values: Values) -> None:
+    """Adapt what pydantic stores beside the fields. Either the old or the new class is a model."""
+    extra, private = values.pop(EXTRA, None) or {}, values.pop(PRIVATE, None) or {}
+    fields_set, fields = values.pop(FIELDS_SET, None), fields_of(cls) or {}
+    if not is_model(cls):
+        values.update({**extra, **private})
+        return
+    values.update((name, extra.pop(name)) for name in fields if name in extra)
+    allows_extra = cls.model_config.get("extra") == "allow"
+    if extra and not allows_extra:
+        raise MigrationError(_removed(cls, next(iter(extra))) + ', or extra="allow"')
+    for name, attribute in cls.__private_attributes__.items():
+        if name in values:
+            private[name] = values.pop(name)
+        elif name not in private:
+            factory = attribute.default_factory
+            default = attribute.get_default() if factory is None else factory()
+            if type(default).__name__ != "PydanticUndefinedType":
+                private[name] = default
+    values[FIELDS_SET] = fields.keys() & values if fields_set is None else fields_set
+    values[EXTRA] = extra if allows_extra else None
+    values[PRIVATE] = private if private or cls.__private_attributes__ else None
+
+
+def _set_defaults(instance: Any, names: Iterable[str]) -> None:
+    cls: Any = type(instance)
+    fields = fields_of(cls) or {}
+    for name in names:
+        default = fields[name]
+        if default is not None and not _stores(instance, name):
+            # The `__setattr__` of a frozen class raises an error.
+            object.__setattr__(instance, name, default(instance))
+
+
+def _check(instance: Any, change: Change) -> None:
+    cls: Any = type(instance)
+    for name in change.removed:
+        if _stores(instance, name):
+            message = f"{_removed(cls, name)}, or delete it from each of them in {MIGRATE}"
+            raise MigrationError(message)
+    for name in change.added:
+        if not hasattr(instance, name):
+            message = f"{_required(cls, name)}, or set it in {MIGRATE}"
+            raise MigrationError(message)
+
+
+def _removed(cls: type, name: str) -> str:
+    return (
+        f"stored objects of {cls.__qualname__} have the field '{name}', which the new class lacks: "
+        "keep the field"
+    )
+
+
+def _required(cls: type, name: str) -> str:
+    return f"stored objects of {cls.__qualname__} lack the new field '{name}': give it a default"
+
+
+def _stand_in(cls: type, kind: int, reason: str) -> Origin:
+    """Return the origin of a stand-in, and remember why it must not remain in the state."""
+    _findings.stand_ins.setdefault(f"{cls.__module__}.{cls.__qualname__}", reason)
+    return Origin(kind, True, False, cls.__module__, cls.__qualname__)
+
+
+@functools.cache
+def _change(cls: Any, old: Names) -> Change:
+    new = fields_of(cls)
+    if new is None:
+        return Change((), ())
+    added = tuple(name for name in new if name not in old)
+    return Change(added, tuple(name for name in old if name not in new))
+
+
+@functools.cache
+def _slots_of(cls: type) -> dict[str, MemberDescriptorType]:
+    return {
+        name: attribute
+        for base in reversed(cls.__mro__)
+        for name, attribute in vars(base).items()
+        if type(attribute) is MemberDescriptorType
+    }
+
+
+def _stores(instance: Any, name: str) -> bool:
+    """Return whether the instance itself has a value for an attribute."""
+    cls: Any = type(instance)
+    if name in _slots_of(cls):
+        return hasattr(instance, name)
+    return name in getattr(instance, "__dict__", ())
+
+
+def _is_hashed_by_fields(cls: Any) -> bool:
+    return cls.__hash__ not in {None, object.__hash__}
+
+
+def _is_immutable(cls: type) -> bool:
+    """Return whether a migration can't read and then delete a field that the class lacks.
+
+    Objects that differ only in this field would be one key of a dict before the migration begins.
+    """
+    return not cls.__dictoffset__ or _is_hashed_by_fields(cls)
+
+
+@functools.cache
+def _has_own_setstate(cls: type) -> bool:
+    return hasattr(cls, "__setstate__") and _module_of(cls, "__setstate__") not in LIBRARIES
+
+
+def _module_of(cls: type, method: str) -> str | None:
+    return getattr(getattr(cls, method, None), "__module__", None)

@@ -1,0 +1,96 @@
+"""Pickles values of great depth, such as long linked lists.
+
+Pickle recurses for each level of a value, so it fails after some hundred objects that refer to each
+other. Then a thread with a large stack tries again. Loading needs no recursion.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+import threading
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    Reducer = Callable[[Any], Any]
+    """A function with the contract of `pickle.Pickler.reducer_override`."""
+
+PROTOCOL = 5
+
+STACK_BYTES = (64 << 20, 1 << 30)
+"""The stacks to try. Only the used part takes memory, but limits of a process may count all."""
+
+FRAME_BYTES = 1024
+"""More than one level of Python's recursion limit takes on the stack."""
+
+HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
+
+
+def dumps(value: Any, reducer: Reducer | None = None) -> bytes:
+    """Pickle a value, however deep it is. `reducer` may replace the reduction of objects."""
+    try:
+        return _dumps(_compiled_pickler, value, reducer)
+    except RecursionError:
+        pass
+    create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
+    for size in STACK_BYTES:
+        try:
+            return _with_stack(size, lambda: _dumps(create, value, reducer))
+        except RecursionError:
+            continue
+    message = "its objects are nested too deeply: keep a long chain of objects in a list or a dict"
+    raise RecursionError(message)
+
+
+def _dumps(create: Callable[..., pickle.Pickler], value: Any, reducer: Reducer | None) -> bytes:
+    file = io.BytesIO()
+    pickler: Any = create(file)
+    if reducer is not None:
+        pickler.reducer_override = reducer
+    pickler.dump(value)
+    return file.getvalue()
+
+
+class _Pickler(pickle.Pickler):
+    """Unlike its base, accepts the attribute `reducer_override`."""
+
+
+def _compiled_pickler(file: io.BytesIO) -> pickle.Pickler:
+    return _Pickler(file, PROTOCOL)
+
+
+def _interpreted_pickler(file: io.BytesIO) -> Any:
+    """Return the pickler that is written in Python. It is slow, but does not recurse in C."""
+    cls: Any = pickle._Pickler  # noqa: SLF001 - documented as the pure-Python version
+    pickler = cls(file, PROTOCOL)
+    # The call of a bound method with `*args` would go through C.
+    pickler.save_reduce = lambda *args, **kwargs: cls.save_reduce(pickler, *args, **kwargs)
+    return pickler
+
+
+def _with_stack(size: int, function: Callable[[], bytes]) -> bytes:
+    """Call a function in a thread with that stack, and a recursion limit that fits it."""
+    outcome: list[bytes | BaseException] = []
+
+    def run() -> None:
+        try:
+            outcome.append(function())
+        except BaseException as error:
+            # The traceback may have a million frames.
+            outcome.append(error.with_traceback(None))
+
+    limit_before, size_before = sys.getrecursionlimit(), threading.stack_size(size)
+    sys.setrecursionlimit(size // FRAME_BYTES)
+    try:
+        thread = threading.Thread(target=run)
+        thread.start()
+        thread.join()
+    finally:
+        sys.setrecursionlimit(limit_before)
+        threading.stack_size(size_before)
+    if isinstance(outcome[0], BaseException):
+        raise outcome.pop()  # type: ignore[misc]
+    return outcome[0]
