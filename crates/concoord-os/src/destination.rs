@@ -109,8 +109,7 @@ fn not_regular() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
-    use std::process::Command;
+    use std::os::unix::fs::symlink;
 
     use super::*;
 
@@ -126,28 +125,5 @@ mod tests {
         symlink("loop", path("loop")).unwrap();
         Destination::of(&path("loop")).unwrap_err();
         Destination::of(folder.path()).unwrap_err();
-    }
-
-    #[test]
-    fn links_and_pipes_that_another_user_has_planted_are_refused() {
-        const ANN: Option<u32> = Some(4242);
-        if !geteuid().is_root() {
-            return; // Only root can give files to others.
-        }
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name| folder.path().join(name);
-        symlink("file", path("link")).unwrap();
-        lchown(path("link"), ANN, None).unwrap();
-        Destination::of(&path("link")).unwrap_err();
-        fs::write(path("file"), "").unwrap();
-        Destination::of(&path("link")).unwrap_err();
-        lchown(path("file"), ANN, None).unwrap();
-        Destination::of(&path("link")).unwrap();
-
-        assert!(Command::new("mkfifo").arg(path("pipe")).status().unwrap().success());
-        lchown(path("pipe"), ANN, None).unwrap();
-        assert_eq!(Destination::of(&path("pipe")).unwrap(), Destination::Stream(path("pipe")));
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
-        Destination::of(&path("pipe")).unwrap_err();
     }
 }

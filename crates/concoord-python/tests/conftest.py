@@ -14,6 +14,7 @@ from hypothesis import settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 # No deadline, because the duration of an example depends mostly on the machine.
 settings.register_profile("concoord", deadline=None)
@@ -42,6 +43,20 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
                 reason = report.longrepr[2].removeprefix("Skipped: ")
                 test = report.nodeid.rpartition("/tests/")[2].partition("@")[0]
                 print(reason, test, sep="\t", file=skipped)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def first_in_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A folder at the start of the PATH."""
+    folder = tmp_path_factory.mktemp("programs")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(folder), prepend=os.pathsep)
+        yield folder
+
+
+@pytest.fixture(autouse=True)
+def _hidden_programs(first_in_path: Path) -> None:
+    needs.hide_programs(first_in_path)
 
 
 @pytest.fixture(scope="session", autouse=True)

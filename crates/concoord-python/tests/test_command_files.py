@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from dev import CONCOORD
+from needs import require
 
 from concoord.proxy import Map
 from concoord.testing import Cluster
@@ -81,12 +82,13 @@ def test_backup_is_written_to_an_inherited_descriptor(address: str) -> None:
 
 
 def test_device_is_written_to_and_its_errors_are_reported(address: str) -> None:
+    require("root")
     try:
         for name in ("null", "full"):
             os.mknod(name, stat.S_IFCHR | 0o600, Path("/dev", name).stat().st_rdev)
             Path(name).open("wb").close()
     except OSError as error:
-        pytest.skip(f"needs copies of devices: {error}")
+        pytest.skip(f"the temporary folder allows no devices: {error}")
     run("snapshot", "save", "null", "-b", address)
     assert b"No space left" in run("snapshot", "save", "full", "-b", address, code=1).stderr
     assert Path("null").is_char_device()

@@ -5,15 +5,16 @@ from __future__ import annotations
 import doctest
 import json
 import re
-import shutil
 import signal
 import subprocess
+import sys
 import threading
 import urllib.request
 from pathlib import Path
 
 import pytest
 from dev import CONCOORD, ROOT, Dev, blocks, until
+from needs import require
 
 import concoord
 
@@ -61,6 +62,16 @@ def test_tutorial_works_as_written(tmp_path: Path) -> None:
         concoord.close(variables["lock"])
 
 
+@pytest.mark.timeout(120)
+@pytest.mark.pages
+def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
+    with Dev(tmp_path) as dev:
+        for page in "schedule", "rate-limiter":
+            (code,) = blocks(f"docs/reference/objects/{page}.md", "python")
+            code = code.replace("127.0.0.1:14000", dev.bootstrap)
+            subprocess.run([sys.executable, "-c", code], check=True)
+
+
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
 def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
@@ -82,8 +93,8 @@ def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:
     assert (result.returncode, result.stderr.count("concoord: ")) == (4, 1)
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
 def test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured(tmp_path: Path) -> None:
+    require("promtool")
     alerts, dashboard = (ROOT / "deploy/monitoring" / it for it in ("alerts.yml", "grafana.json"))
     panels = json.loads(dashboard.read_text())["panels"]
     queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]

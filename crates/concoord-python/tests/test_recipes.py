@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 import pytest
 import servers
-from dev import CONCOORD, ROOT, Dev, blocks, until
+from dev import CONCOORD, ROOT, blocks, until
 from kazoo.client import KazooClient
 from pottery import Redlock
 from redis import Redis
@@ -39,8 +39,6 @@ class Reader:
         self.replacements = {ADDRESS: cluster.address}
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self.environment = {**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1"}
-        # `make site` selects tests with this variable. It must not deselect those of a page.
-        self.environment.pop("PYTEST_ADDOPTS", None)
 
     def adapt(self, text: str) -> str:
         for old, new in self.replacements.items():
@@ -124,13 +122,6 @@ def test_each_recipe_is_tested_and_listed():
     for page in (ROOT / "docs/recipes").glob("[a-z]*.md"):
         assert f'"recipes/{page.stem}"' in tests
         assert f"({page.name})" in index
-
-
-def test_dev_hosts_the_classes_of_the_references(tmp_path):
-    with Dev(tmp_path) as dev:
-        for page in "schedule", "rate-limiter":
-            (code,) = blocks(f"docs/reference/objects/{page}.md", "python")
-            subprocess.run([sys.executable, "-c", code.replace(ADDRESS, dev.bootstrap)], check=True)
 
 
 def test_two_celery_workers_send_a_task_once_a_day(reader):

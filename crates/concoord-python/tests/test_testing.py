@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 import textwrap
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import faulty
 import pytest
+from needs import require
 
 from concoord import exception, proxy_for
 from concoord.object.counter import Counter as LocalCounter
@@ -110,11 +110,8 @@ def test_read_only_method_that_changes_the_object_is_reported(
             proxy.increment()
 
 
-CAN_PARTITION = os.geteuid() == 0 and shutil.which("nft") is not None
-
-
-@pytest.mark.skipif(not CAN_PARTITION, reason="a partition needs root and nftables")
 def test_minority_cannot_serve_until_the_partition_heals(concoord_cluster: Cluster) -> None:
+    require("root", "nft")
     isolated = concoord_cluster.leader
     index = concoord_cluster.replicas.index(isolated)
     concoord_cluster.partition([index], {0, 1, 2} - {index})

@@ -10,9 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use concoord_test::SOON;
-
-use crate::processes::report;
+use concoord_test::{Need, SOON, lacks, venv_python};
 
 pub(crate) const ID: &str = "AKIDEXAMPLE";
 pub(crate) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
@@ -40,18 +38,9 @@ pub(crate) fn bare_environment(address: SocketAddr) -> Vec<(String, String)> {
     env.into_iter().collect()
 }
 
-/// The Python of the current virtual environment, if it has moto.
+/// The Python of the current virtual environment, if it has moto. Otherwise the test is skipped.
 pub(crate) fn python() -> Option<PathBuf> {
-    let python = PathBuf::from(std::env::var_os("VIRTUAL_ENV")?).join("bin/python");
-    let has = |module| {
-        let found = Command::new(&python).args(["-c", module]).stderr(Stdio::null()).status();
-        found.is_ok_and(|status| status.success())
-    };
-    let found = has("import moto, flask, flask_cors, botocore");
-    if !found {
-        report("skipped: no moto here (pip install -r scripts/tests.txt)");
-    }
-    found.then_some(python)
+    if lacks(&[Need::Modules("moto, flask, flask_cors, botocore")]) { None } else { venv_python() }
 }
 
 /// A received HTTP request.

@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::io::Write;
-use std::process::{Output, Stdio};
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+use std::process::{Command, Output, Stdio};
 
 use concoord::proxy::Counter;
-use concoord_test::SOON;
+use concoord_os::Destination;
+use concoord_test::{Need, SOON, lacks};
 use serde_json::Value as Json;
 
 use crate::processes::{Host, Load, bootstrap, check_agreement, client, concoord};
@@ -158,4 +160,27 @@ fn backup_of_unknown_origin_is_restored_only_on_request() {
     let shown = as_other(&["snapshot", "show", &file]).output().unwrap();
     let id = String::from_utf8(key).unwrap().split('-').nth(2).unwrap().to_owned();
     assert!(String::from_utf8(shown.stdout).unwrap().contains(&id));
+}
+
+#[test]
+fn links_and_pipes_that_another_user_has_planted_are_no_destination() {
+    const ANN: Option<u32> = Some(4242);
+    if lacks(&[Need::Root]) {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name| folder.path().join(name);
+    symlink("file", path("link")).unwrap();
+    lchown(path("link"), ANN, None).unwrap();
+    Destination::of(&path("link")).unwrap_err();
+    fs::write(path("file"), "").unwrap();
+    Destination::of(&path("link")).unwrap_err();
+    lchown(path("file"), ANN, None).unwrap();
+    Destination::of(&path("link")).unwrap();
+
+    assert!(Command::new("mkfifo").arg(path("pipe")).status().unwrap().success());
+    lchown(path("pipe"), ANN, None).unwrap();
+    assert_eq!(Destination::of(&path("pipe")).unwrap(), Destination::Stream(path("pipe")));
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
+    Destination::of(&path("pipe")).unwrap_err();
 }

@@ -2,6 +2,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::sync::Barrier;
 use std::thread;
 
+use concoord_test::{Need, lacks};
 use tempfile::TempDir;
 
 use super::*;
@@ -70,8 +71,8 @@ fn file_that_others_can_read_is_refused_with_the_command_that_helps() {
 
 #[test]
 fn folder_that_another_user_has_planted_is_refused() {
-    if !geteuid().is_root() {
-        return; // Only root can create such a file.
+    if lacks(&[Need::Root]) {
+        return;
     }
     let (shared, path) = home();
     KeyStore::load_or_create(&path).unwrap();
@@ -84,8 +85,8 @@ fn folder_that_another_user_has_planted_is_refused() {
 
 #[test]
 fn key_that_sudo_creates_belongs_to_the_user_who_called_it() {
-    if !geteuid().is_root() {
-        return; // Only root can give files to others.
+    if lacks(&[Need::Root]) {
+        return;
     }
     let ann = User { uid: ANN, gid: ANN, name: "ann".into(), home: None };
     let (home, path) = home();
@@ -100,8 +101,8 @@ fn key_that_sudo_creates_belongs_to_the_user_who_called_it() {
 
 #[test]
 fn file_that_root_edits_keeps_its_owner() {
-    if !geteuid().is_root() {
-        return; // Only root can give files to others.
+    if lacks(&[Need::Root]) {
+        return;
     }
     let (_home, path) = home();
     KeyStore::load_or_create(&path).unwrap();

@@ -1,0 +1,50 @@
+"""Tests that use outside programs are skipped on a machine without them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from needs import SKIPPED_VARIABLE, require
+
+# One test for each program, and for each helper that calls `require`.
+TESTS = {
+    "test_access.py::test_user_who_takes_the_name_of_the_socket_gets_no_data": "sudo, tcpdump, dig",
+    "test_console.py::test_console_asks_for_a_token_and_shows_names_as_text": "chromium",
+    "test_deploy.py::test_rebuilt_replicas_found_no_cluster": "ip, nft",
+    "test_dev.py::test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured": (
+        "promtool"
+    ),
+    "test_gateway.py::test_examples_of_the_guide_print_what_it_shows": "curl, jq",
+    "test_gateway.py::test_other_hosts_are_served_only_with_a_certificate": "openssl",
+    "test_gateway.py::test_generated_typescript_client_compiles_and_runs": "npm",
+    "test_isolation.py::test_files_of_other_users_in_a_shared_folder_are_ignored": "root",
+    "test_recipes.py::test_second_celery_beat_starts_when_the_first_one_has_died": "redis-server",
+    "test_recipes.py::test_lock_replaces_that_of_kazoo": "java",
+    "test_testing.py::test_minority_cannot_serve_until_the_partition_heals": "root, nft",
+}
+
+
+@pytest.mark.default_ports
+def test_tests_are_skipped_and_listed_if_the_path_lacks_their_programs(tmp_path: Path) -> None:
+    skipped = tmp_path / "skipped"
+    environment = {**os.environ, "PATH": str(tmp_path), SKIPPED_VARIABLE: str(skipped)}
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *TESTS]
+    command += ["--basetemp", tmp_path / "tests"]
+    subprocess.run(command, cwd=Path(__file__).parent, env=environment, check=True)
+    reasons = dict(line.split("\t")[::-1] for line in skipped.read_text().splitlines())
+    assert reasons.keys() == TESTS.keys()
+    for test, programs in TESTS.items():
+        assert reasons[test].startswith("needs ")
+        assert programs in reasons[test]
+
+
+@pytest.mark.parametrize("attempt", ["first", "after a test that required it"])
+def test_program_is_hidden_until_the_test_requires_it(attempt: str) -> None:
+    hidden = subprocess.run(["jq", "--version"], capture_output=True, text=True, check=False)
+    assert (hidden.returncode, hidden.stderr) == (127, "call needs.require before you run jq\n")
+    require("jq")
+    assert subprocess.check_output(["jq", "--version"], text=True).startswith("jq")
