@@ -100,7 +100,7 @@ impl WorkerSwitch {
             match code_action {
                 CodeAction::Load(code) => self.load(Arc::clone(code)),
                 CodeAction::Prepare(migration, version) => {
-                    self.prepare(migration.clone(), *version)
+                    self.prepare(migration.clone(), *version);
                 }
                 CodeAction::Abort => self.next = None,
                 CodeAction::Commit(_) => {

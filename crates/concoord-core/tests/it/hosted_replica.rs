@@ -135,7 +135,7 @@ impl Harness {
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
                 Action::Worker(WorkerAction::Snapshot(number)) => self.snapshots.push(number),
                 Action::Worker(WorkerAction::Checkpoint(number, _)) => {
-                    self.checkpoints.push(number)
+                    self.checkpoints.push(number);
                 }
                 Action::Persist(persist) => self.persists.push(persist),
                 Action::Save(snapshot) => self.saves.push(snapshot),
