@@ -19,6 +19,7 @@
 //! | [`set_pipe_size`] | `F_SETPIPE_SZ` | does nothing |
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`set_thread_priority`] | `setpriority` | does nothing |
+//! | [`kill_first_without_memory`] | `oom_score_adj` | does nothing |
 //! | [`disable_address_randomization`] | `personality` | does nothing |
 //!
 //! [`Destination`] tells regular files from links, pipes and devices, on all systems.
@@ -42,9 +43,9 @@ use self::linux as system;
 use self::portable as system;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, connect_locally, descendants,
-    disable_address_randomization, is_from_terminal, listen_locally, open_direct, own_identity,
-    preallocate, resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
-    signal_on_parent_death, track_descendants, watch_exit,
+    disable_address_randomization, is_from_terminal, kill_first_without_memory, listen_locally,
+    open_direct, own_identity, preallocate, resident_bytes, set_pipe_size, set_thread_priority,
+    set_unacknowledged_timeout, signal_on_parent_death, track_descendants, watch_exit,
 };
 
 /// Maximum connections that a local socket has not accepted yet.

@@ -269,6 +269,18 @@ pub fn disable_address_randomization() -> io::Result<()> {
     Ok(personality::set(Persona::ADDR_NO_RANDOMIZE).map(drop)?)
 }
 
+/// Makes the kernel prefer a child to this process, if it must kill one for lack of memory.
+///
+/// # Errors
+/// If the child has ended, or a sandbox forbids this.
+pub fn kill_first_without_memory(child: u32) -> io::Result<()> {
+    let path = format!("/proc/{child}/oom_score_adj");
+    let inherited: i32 = fs::read_to_string(&path)?.trim().parse().map_err(io::Error::other)?;
+    // The child counts as larger by half of the memory. With the maximum, 1000, it would be killed
+    // even if another program had taken nearly all.
+    fs::write(path, (inherited + 500).min(1000).to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -129,6 +129,11 @@ pub const fn set_thread_priority(_nice: i32) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing. The system chooses which process it kills.
+pub const fn kill_first_without_memory(_child: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Does nothing. Memory addresses differ between runs.
 pub const fn disable_address_randomization() -> io::Result<()> {
     Ok(())

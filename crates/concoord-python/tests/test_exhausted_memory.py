@@ -11,12 +11,14 @@ import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import hungry
 import pytest
 
 import concoord
+from concoord._concoord import IS_PORTABLE
 from concoord.exception import ObjectCrashedError
 from concoord.testing import Cluster
 
@@ -109,3 +111,11 @@ def test_timer_that_kills_the_replica_is_dropped() -> None:
         proxy.eat_later()
         supervisor.run(await_drop)
         assert supervisor.run(proxy.step) == 1
+
+
+@pytest.mark.skipif(not Path("/proc/self/oom_score_adj").exists(), reason="needs Linux")
+def test_kernel_prefers_the_worker() -> None:
+    own = int(Path("/proc/self/oom_score_adj").read_text())
+    with Cluster(1, hungry.Hungry) as cluster, Hungry(cluster.address) as proxy:
+        score = int(Path(f"/proc/{proxy.pid()}/oom_score_adj").read_text())
+    assert score == (own if IS_PORTABLE else min(own + 500, 1000))

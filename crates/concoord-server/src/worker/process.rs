@@ -284,6 +284,9 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
+    if let Some(Err(error)) = child.id().map(concoord_os::kill_first_without_memory) {
+        tracing::debug!("the kernel may kill the replica instead of its worker: {error}");
+    }
     let tail = Rc::new(RefCell::new(Vec::new()));
     let stdout = child.stdout.take().expect("it is piped");
     let stderr = child.stderr.take().expect("it is piped");
