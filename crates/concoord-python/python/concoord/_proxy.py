@@ -145,11 +145,12 @@ class Proxy:
         return guarded
 
     def watch(self) -> Iterator[Any]:
-        """Return an iterator over all later changes of the object, in order.
+        """Return an iterator over the changes that the object sends from now on, in order.
 
         The iterator waits for the next change. What a change looks like depends on the class of the
         object. For your own classes, it is the call that may have changed the object: `(method,
-        args, kwargs)`. The iterator raises `WatchLostError` if changes were missed.
+        args, kwargs)`; timers and hooks send nothing. The iterator raises `WatchLostError` if
+        changes were missed. Raises `TypeError` for a class that sends no changes, such as `Lock`.
         """
         changes = _changes(self._client.called_by(next(_WATCHERS)))
         next(changes)
