@@ -24,10 +24,10 @@ class Hungry:
 
     @concoord.readonly
     def look(self) -> None:
-        print(f"worker {os.getpid()} is hungry", flush=True)
+        print(f"worker {os.getpid()} is hungry", flush=True)  # concoord: ignore
         while True:
             pass
 
     @concoord.readonly
     def pid(self) -> int:
-        return os.getpid()
+        return os.getpid()  # concoord: ignore
