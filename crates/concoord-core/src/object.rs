@@ -5,13 +5,16 @@
 //! may have further effects, such as a reply to a parked call ([`ObjectEffect`]).
 
 mod bound_call;
+mod output;
 mod stubs;
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::bound_call::BoundCall;
 pub(crate) use self::bound_call::Seconds;
+pub use self::output::Output;
 pub(crate) use self::stubs::read_classes;
 use crate::call::{CallId, Caller, SessionId};
 use crate::error::RestoreError;
@@ -38,7 +41,7 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq)]
 pub enum ObjectEffect {
     /// Ends a call that is parked at this object.
-    Answer(CallId, Result<Value, Exception>),
+    Answer(CallId, Result<Output, Exception>),
     /// Adds one to the number of things that the session holds here. While it is positive, the
     /// object is informed when the session ends.
     Hold(SessionId),
@@ -50,7 +53,7 @@ pub enum ObjectEffect {
     /// Cancels the timer with this number.
     CancelTimer(u64),
     /// Sends this change to the clients that watch the object.
-    Notify(Value),
+    Notify(Output),
 }
 
 /// The context of a step: its time and caller, and the effects that it causes.
@@ -86,7 +89,12 @@ impl<'a> Context<'a> {
 
     /// Ends a call that is parked at this object.
     pub fn answer(&mut self, parked: CallId, result: Result<Value, Exception>) {
-        self.effects.push(ObjectEffect::Answer(parked, result));
+        self.effects.push(ObjectEffect::Answer(parked, result.map(Output::Value)));
+    }
+
+    /// Ends a call that is parked at this object, with a result that may be encoded.
+    pub fn deliver(&mut self, parked: CallId, result: Output) {
+        self.effects.push(ObjectEffect::Answer(parked, Ok(result)));
     }
 
     /// Issues a fencing token. It is greater than all that any object of the cluster has issued
@@ -127,9 +135,9 @@ impl<'a> Context<'a> {
     }
 
     /// Sends a change to the clients that watch the object. The class documents the format.
-    pub fn notify(&mut self, change: Value) {
+    pub fn notify(&mut self, change: impl Into<Output>) {
         if self.is_watched {
-            self.effects.push(ObjectEffect::Notify(change));
+            self.effects.push(ObjectEffect::Notify(change.into()));
         }
     }
 
@@ -145,6 +153,8 @@ impl<'a> Context<'a> {
 pub enum Reply {
     /// The method returns this value.
     Value(Value),
+    /// The method returns the value with this encoding.
+    Encoded(Bytes),
     /// The call is parked: it waits for another step. The object stores [`Context::call`], and ends
     /// the call later with [`Context::answer`] or in [`Object::timed_out`].
     Parked {
@@ -156,6 +166,15 @@ pub enum Reply {
 impl From<Value> for Reply {
     fn from(value: Value) -> Self {
         Self::Value(value)
+    }
+}
+
+impl From<Output> for Reply {
+    fn from(output: Output) -> Self {
+        match output {
+            Output::Value(value) => Self::Value(value),
+            Output::Encoded(bytes) => Self::Encoded(bytes),
+        }
     }
 }
 
@@ -181,7 +200,18 @@ pub trait Object: Restore + Send {
     ///
     /// # Errors
     /// As for [`Object::call`].
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception>;
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception>;
+
+    /// Runs any method.
+    ///
+    /// # Errors
+    /// As for [`Object::call`].
+    fn run(&mut self, call: &BoundCall<'_>, context: &mut Context<'_>) -> Result<Reply, Exception> {
+        if call.is_read_only() {
+            return self.query(call).map(Reply::from);
+        }
+        self.call(call, context)
+    }
 
     /// Binds the arguments to the parameters of a method and runs it.
     ///
@@ -193,11 +223,7 @@ pub trait Object: Restore + Send {
         arguments: &Arguments,
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
-        let call = self.interface().bind(method, arguments)?;
-        if call.is_read_only() {
-            return self.query(&call).map(Reply::Value);
-        }
-        self.call(&call, context)
+        self.run(&self.interface().bind(method, arguments)?, context)
     }
 
     /// Binds the arguments to the parameters of a read-only method and runs it.
@@ -205,7 +231,7 @@ pub trait Object: Restore + Send {
     /// # Errors
     /// As for [`Object::apply`].
     fn read(&self, method: &str, arguments: &Arguments) -> Result<Value, Exception> {
-        self.query(&self.interface().bind(method, arguments)?)
+        self.query(&self.interface().bind(method, arguments)?).map(Output::into_value)
     }
 
     /// Ends a parked call that has timed out, and returns its result. The object must stop its
@@ -362,11 +388,22 @@ impl Method {
         class: &str,
         arguments: &'a Arguments,
     ) -> Result<Vec<Option<&'a Value>>, Exception> {
+        let keyword = arguments.keyword.iter().map(|(name, value)| (name.as_str(), value));
+        self.bind_any(class, arguments.positional.iter(), keyword)
+    }
+
+    /// Binds arguments in any form, as [`Method::bind`] does.
+    fn bind_any<'a, T>(
+        &self,
+        class: &str,
+        positional: impl ExactSizeIterator<Item = T>,
+        keyword: impl Iterator<Item = (&'a str, T)>,
+    ) -> Result<Vec<Option<T>>, Exception> {
         let type_error = |flaw: String| {
             Exception::builtin("TypeError", format!("{class}.{}() {flaw}", self.name))
         };
         let most = self.parameters.len();
-        let given = arguments.positional.len();
+        let given = positional.len();
         if given > most {
             let required =
                 self.parameters.iter().filter(|parameter| parameter.default.is_none()).count();
@@ -383,10 +420,10 @@ impl Method {
             )));
         }
         // Positional arguments fill the first parameters, keyword arguments any others.
-        let mut bound: Vec<Option<&Value>> = arguments.positional.iter().map(Some).collect();
-        bound.resize(most, None);
-        for (name, value) in &arguments.keyword {
-            let known = self.parameters.iter().position(|parameter| parameter.name == *name);
+        let mut bound: Vec<Option<T>> = positional.map(Some).collect();
+        bound.resize_with(most, || None);
+        for (name, value) in keyword {
+            let known = self.parameters.iter().position(|parameter| parameter.name == name);
             match known.and_then(|at| bound.get_mut(at)) {
                 None => {
                     return Err(type_error(format!("got an unexpected keyword argument '{name}'")));

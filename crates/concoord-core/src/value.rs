@@ -9,16 +9,20 @@
 //! The decoder accepts untrusted bytes. It never panics, never nests deeper than
 //! [`VALUE_DEPTH_MAX`], and never allocates more than a small multiple of the size of its input.
 
+mod encoded;
 mod instance;
+mod writer;
 
 use bytes::Bytes;
-use minicbor::data::{Tag, Type};
-use minicbor::{Decoder, Encoder};
+use minicbor::Decoder;
+use minicbor::data::Type;
 use num_bigint::{BigInt, Sign};
 
+pub(crate) use self::encoded::EncodedArguments;
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
-use crate::limits::{STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
+pub use self::writer::{Collection, SizeLimit, TooLarge, Writer};
+use crate::limits::VALUE_DEPTH_MAX;
 
 /// A value of an argument or result: one of Python's types, or an instance of a user-defined data
 /// class.
@@ -129,19 +133,17 @@ impl Exception {
 }
 
 impl Exception {
-    fn write(&self, to: &mut Encoder<Vec<u8>>, depth: usize) -> Result<(), ValueError> {
-        vec_write(to.array(6));
-        vec_write(to.str(&self.module));
-        vec_write(to.str(&self.name));
-        write_items(&self.args, to, depth)?;
-        vec_write(to.str(&self.traceback));
+    fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+        to.begin_exception(&self.module, &self.name);
+        write_items(Collection::List, &self.args, to, depth)?;
+        to.str(&self.traceback);
         let (bases, attributes) = match &self.details {
             Some(details) => (&*details.bases, &*details.attributes),
             None => Default::default(),
         };
-        vec_write(to.array(bases.len() as u64));
+        to.begin(Collection::List, bases.len());
         for base in bases {
-            vec_write(to.str(base));
+            to.str(base);
         }
         write_named(attributes, to, depth)
     }
@@ -217,20 +219,9 @@ impl Value {
     /// # Errors
     /// [`ValueError::TooDeep`].
     pub fn encode(&self) -> Result<Bytes, ValueError> {
-        let mut encoder = Encoder::new(Vec::with_capacity(16));
-        self.write(&mut encoder, 0)?;
-        Ok(Bytes::from(encoder.into_writer()))
-    }
-
-    /// Encodes a value that an object stores. It may nest only [`STORED_DEPTH_MAX`] levels deep, so
-    /// that the object can return it within other values.
-    ///
-    /// # Errors
-    /// [`ValueError::TooDeep`].
-    pub(crate) fn encode_stored(&self) -> Result<Bytes, ValueError> {
-        let mut encoder = Encoder::new(Vec::with_capacity(16));
-        self.write(&mut encoder, VALUE_DEPTH_MAX - STORED_DEPTH_MAX)?;
-        Ok(Bytes::from(encoder.into_writer()))
+        let mut to = Writer::new(SizeLimit::NONE);
+        self.write(&mut to, 0)?;
+        Ok(to.into_bytes())
     }
 
     /// Decodes a value. The bytes must contain nothing else.
@@ -273,50 +264,50 @@ impl Value {
         }
     }
 
-    fn write(&self, to: &mut Encoder<Vec<u8>>, depth: usize) -> Result<(), ValueError> {
+    fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
         if depth > VALUE_DEPTH_MAX {
             return Err(ValueError::TooDeep);
         }
         match self {
-            Self::None => vec_write(to.null()),
-            Self::Bool(value) => vec_write(to.bool(*value)),
-            Self::Int(value) => vec_write(to.i64(*value)),
+            Self::None => vec_write(to.0.null()),
+            Self::Bool(value) => vec_write(to.0.bool(*value)),
+            Self::Int(value) => vec_write(to.0.i64(*value)),
             Self::BigInt(value) => write_big_int(value, to),
-            Self::Float(value) => vec_write(to.f64(*value)),
-            Self::Str(value) => vec_write(to.str(value)),
-            Self::Bytes(value) => vec_write(to.bytes(value)),
-            Self::List(items) => write_items(items, to, depth)?,
-            Self::Tuple(items) => write_items(items, tagged(to, tag::TUPLE), depth)?,
+            Self::Float(value) => vec_write(to.0.f64(*value)),
+            Self::Str(value) => to.str(value),
+            Self::Bytes(value) => to.bytes(value),
+            Self::List(items) => write_items(Collection::List, items, to, depth)?,
+            Self::Tuple(items) => write_items(Collection::Tuple, items, to, depth)?,
             Self::Map(pairs) => {
-                vec_write(to.map(pairs.len() as u64));
+                to.begin_map(pairs.len());
                 for (key, value) in pairs {
                     key.write(to, depth + 1)?;
                     value.write(to, depth + 1)?;
                 }
             }
-            Self::Set(items) => write_sorted(items, tagged(to, tag::SET), depth)?,
-            Self::FrozenSet(items) => write_sorted(items, tagged(to, tag::FROZEN_SET), depth)?,
+            Self::Set(items) => write_items(Collection::Set, items, to, depth)?,
+            Self::FrozenSet(items) => write_items(Collection::FrozenSet, items, to, depth)?,
             Self::DateTime(text) => {
                 // The standard tag requires an offset.
                 let kind = if is_aware(text) { tag::DATE_TIME } else { tag::NAIVE_DATE_TIME };
-                vec_write(tagged(to, kind).str(text));
+                vec_write(to.tagged(kind).str(text));
             }
-            Self::Date(text) => vec_write(tagged(to, tag::DATE).str(text)),
-            Self::Time(text) => vec_write(tagged(to, tag::TIME).str(text)),
+            Self::Date(text) => vec_write(to.tagged(tag::DATE).str(text)),
+            Self::Time(text) => vec_write(to.tagged(tag::TIME).str(text)),
             Self::TimeDelta { days, seconds, microseconds } => {
-                vec_write(tagged(to, tag::TIME_DELTA).array(3));
-                vec_write(to.i64(*days));
-                vec_write(to.i64(*seconds));
-                vec_write(to.i64(*microseconds));
+                vec_write(to.tagged(tag::TIME_DELTA).array(3));
+                vec_write(to.0.i64(*days));
+                vec_write(to.0.i64(*seconds));
+                vec_write(to.0.i64(*microseconds));
             }
-            Self::Decimal(text) => vec_write(tagged(to, tag::DECIMAL).str(text)),
-            Self::Uuid(bytes) => vec_write(tagged(to, tag::UUID).bytes(bytes)),
+            Self::Decimal(text) => vec_write(to.tagged(tag::DECIMAL).str(text)),
+            Self::Uuid(bytes) => vec_write(to.tagged(tag::UUID).bytes(bytes)),
             Self::Complex(re, im) => {
-                vec_write(tagged(to, tag::COMPLEX).array(2));
-                vec_write(to.f64(*re));
-                vec_write(to.f64(*im));
+                vec_write(to.tagged(tag::COMPLEX).array(2));
+                vec_write(to.0.f64(*re));
+                vec_write(to.0.f64(*im));
             }
-            Self::Exception(exception) => exception.write(tagged(to, tag::EXCEPTION), depth)?,
+            Self::Exception(exception) => exception.write(to, depth)?,
             Self::Instance(instance) => instance.write(to, depth)?,
         }
         Ok(())
@@ -420,14 +411,9 @@ impl Arguments {
     /// # Errors
     /// [`ValueError::TooDeep`].
     pub fn encode(&self) -> Result<Bytes, ValueError> {
-        if self.is_empty() {
-            return Ok(Bytes::new());
-        }
-        let mut to = Encoder::new(Vec::with_capacity(32));
-        vec_write(to.array(2));
-        write_items(&self.positional, &mut to, 0)?;
-        write_named(&self.keyword, &mut to, 0)?;
-        Ok(Bytes::from(to.into_writer()))
+        let mut to = Writer::new(SizeLimit::NONE);
+        to.arguments(self)?;
+        Ok(to.into_bytes())
     }
 
     /// Decodes arguments.
@@ -501,56 +487,35 @@ fn shrink(int: BigInt) -> Value {
     i64::try_from(&int).map_or_else(|_| Value::BigInt(int), Value::Int)
 }
 
-/// Unwraps the result of writing to a `Vec`. It is never an error, since minicbor's error type has
+/// Unwraps the result of writing to memory. It is never an error, since minicbor's error type has
 /// no values.
 fn vec_write<T>(result: Result<T, minicbor::encode::Error<std::convert::Infallible>>) {
-    result.map(drop).expect("a Vec takes all bytes");
-}
-
-fn tagged(to: &mut Encoder<Vec<u8>>, tag: u64) -> &mut Encoder<Vec<u8>> {
-    vec_write(to.tag(Tag::new(tag)));
-    to
+    result.map(drop).expect("a buffer takes all bytes");
 }
 
 /// Writes an int that does not fit into an `i64`: as a CBOR integer if possible, or else as a
 /// bignum. So each int has one encoding.
-fn write_big_int(value: &BigInt, to: &mut Encoder<Vec<u8>>) {
+fn write_big_int(value: &BigInt, to: &mut Writer) {
     let plain = i128::try_from(value).ok().and_then(|int| minicbor::data::Int::try_from(int).ok());
     if let Some(int) = plain {
-        vec_write(to.int(int));
+        vec_write(to.0.int(int));
     } else if value.sign() == Sign::Minus {
         // CBOR stores -1 - n as n.
         let (_, bytes) = (-value - 1_u8).to_bytes_be();
-        vec_write(tagged(to, tag::BIG_NEGATIVE).bytes(&bytes));
+        vec_write(to.tagged(tag::BIG_NEGATIVE).bytes(&bytes));
     } else {
         let (_, bytes) = value.to_bytes_be();
-        vec_write(tagged(to, tag::BIG_POSITIVE).bytes(&bytes));
+        vec_write(to.tagged(tag::BIG_POSITIVE).bytes(&bytes));
     }
 }
 
-fn write_items(items: &[Value], to: &mut Encoder<Vec<u8>>, depth: usize) -> Result<(), ValueError> {
-    vec_write(to.array(items.len() as u64));
-    items.iter().try_for_each(|item| item.write(to, depth + 1))
-}
-
-fn write_sorted(
+fn write_items(
+    kind: Collection,
     items: &[Value],
-    to: &mut Encoder<Vec<u8>>,
+    to: &mut Writer,
     depth: usize,
 ) -> Result<(), ValueError> {
-    let mut encoded = Vec::with_capacity(items.len());
-    for item in items {
-        let mut each = Encoder::new(Vec::new());
-        item.write(&mut each, depth + 1)?;
-        encoded.push(each.into_writer());
-    }
-    // Equal sets must have equal bytes, whatever the order of their iteration.
-    encoded.sort_unstable();
-    vec_write(to.array(encoded.len() as u64));
-    for item in encoded {
-        to.writer_mut().extend_from_slice(&item);
-    }
-    Ok(())
+    to.collection((kind, items.len()), items, |to, item| item.write(to, depth + 1))
 }
 
 fn read_items(from: &mut Decoder<'_>, depth: usize) -> Result<Vec<Value>, ValueError> {

@@ -5,9 +5,10 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord::{
-    Arguments, CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
-    Refusal, ResourceKind, SessionHealth, SessionState,
+    CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall, Refusal,
+    ResourceKind, SessionHealth, SessionState,
 };
 use concoord_core::object::INIT;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
@@ -19,7 +20,7 @@ use crate::gather::Gather;
 use crate::interface::{self, InterfaceTuple};
 use crate::native_method;
 use crate::sent_calls::SentCalls;
-use crate::value::{arguments_from_python, raise, to_python};
+use crate::value::{Decoder, Receiver, encode_arguments, to_python};
 use crate::worker::check_client_is_allowed;
 
 /// A call's method, arguments and keyword arguments.
@@ -129,7 +130,7 @@ impl Client {
     fn created_with(&self, py: Python<'_>, init_arguments: &Bound<'_, PyDict>) -> PyResult<Self> {
         let init = PyString::new(py, INIT);
         let arguments = self.arguments(&init, &PyTuple::empty(py), Some(init_arguments))?;
-        let creation = Creation::new(&arguments).map_err(|error| to_exception(py, &error))?;
+        let creation = Creation::from_parts((arguments.into(), 0));
         Ok(Self { creation: Some(creation), ..self.copy(py) })
     }
 
@@ -367,18 +368,9 @@ impl Client {
             let green = py.import("concoord._green")?;
             return green.call_method1("call", (slf, method, args, kwargs));
         }
-        let arguments = this.arguments(method, args, kwargs)?;
-        let method = method.to_str()?;
-        let timeout = duration(this.timeout);
-        let call_options = this.call_options();
+        let prepared = this.prepare(None, method, args, kwargs)?;
         let (value, releasable) = interruptible(py, |interrupted| {
-            let (result, releasable) = this.client.call_releasable(
-                &call_options,
-                method,
-                &arguments,
-                timeout,
-                interrupted,
-            );
+            let (result, releasable) = this.client.call_prepared(prepared, interrupted);
             result.map(|value| (value, releasable))
         })?;
         let Some(releasable) = releasable else { return to_python(py, &value) };
@@ -405,7 +397,7 @@ impl Client {
             None => self.caller(py)?,
         };
         let timeout = duration(self.timeout);
-        let prepared = self.client.prepare(call_options, method, &arguments, timeout);
+        let prepared = self.client.prepare_encoded(call_options, method, arguments, timeout);
         prepared.map_err(|error| to_exception(py, &error))
     }
 
@@ -414,13 +406,9 @@ impl Client {
         method: &Bound<'_, PyString>,
         args: &Bound<'_, PyTuple>,
         kwargs: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Arguments> {
+    ) -> PyResult<Bytes> {
         check_client_is_allowed(method.py())?;
-        if args.is_empty() && kwargs.is_none_or(|kwargs| kwargs.is_empty()) {
-            return Ok(Arguments::default());
-        }
-        let name = |index| self.argument_name(method, index);
-        arguments_from_python(args, kwargs, name).map_err(|error| error.raise(method.py()))
+        encode_arguments(args, kwargs, Receiver::Cluster, |index| self.argument_name(method, index))
     }
 
     /// Returns the number of the caller, or `None` for this thread.
@@ -523,7 +511,7 @@ fn interruptible<T: Send>(
 
 pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
     let name = match error {
-        Error::Raised(exception) => return raise(py, exception),
+        Error::Raised(exception) => return Decoder::Lenient.raise(py, exception),
         Error::Encode(error) => return PyValueError::new_err(error.to_string()),
         Error::Bootstrap(_) => "BootstrapError",
         Error::Unreachable { .. } => "UnreachableError",

@@ -5,15 +5,15 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use concoord_core::call::{CallId, SessionId};
-use concoord_core::object::{Context, Object, ObjectEffect, Reply, Step};
+use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
 use concoord_core::objects;
-use concoord_core::value::{Exception, Value};
+use concoord_core::value::{Arguments, Exception, Value};
 use pyo3::exceptions::{PyAttributeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
 use crate::interface::{self, InterfaceTuple};
-use crate::value::{arguments_from_python, raise, to_python};
+use crate::value::{Decoder, Receiver, encode_arguments};
 
 /// A waiting call checks for signals at this interval.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -72,7 +72,7 @@ impl State {
             match effect {
                 ObjectEffect::Answer(call, result) => {
                     if let Some(parked) = self.parked.get_mut(&call.sequence) {
-                        *parked = Some(result);
+                        *parked = Some(result.map(Output::into_value));
                     }
                 }
                 ObjectEffect::SetTimer(timer, at) => {
@@ -159,7 +159,8 @@ impl LocalObject {
     ) -> PyResult<Bound<'py, PyAny>> {
         let py = method.py();
         let arguments =
-            arguments_from_python(args, kwargs, |_| None).map_err(|error| error.raise(py))?;
+            Arguments::decode(&encode_arguments(args, kwargs, Receiver::Local, |_| None)?)
+                .map_err(|error| PyValueError::new_err(error.to_string()))?;
         let method = method.to_str()?;
         let now = time_ms(py)?;
         let first_step = self.with(|state| {
@@ -174,6 +175,7 @@ impl LocalObject {
             let outcome = match made {
                 Ok(Reply::Parked { until }) => return FirstStep::Parked(number, until),
                 Ok(Reply::Value(value)) => Ok(value),
+                Ok(Reply::Encoded(bytes)) => Ok(Output::Encoded(bytes).into_value()),
                 Err(exception) => Err(exception),
             };
             state.parked.remove(&number);
@@ -186,7 +188,8 @@ impl LocalObject {
             }
             FirstStep::Parked(number, until) => self.wait(py, number, until)?,
         };
-        to_python(py, &result.map_err(|exception| raise(py, &exception))?)
+        let value = result.map_err(|exception| Decoder::Strict.raise(py, &exception))?;
+        Decoder::Strict.object(py, &value)
     }
 
     /// Returns the whole state.

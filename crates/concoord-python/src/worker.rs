@@ -17,13 +17,12 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_core::code::{Code, Sources};
 use concoord_core::fingerprint::Fingerprint;
-use concoord_core::limits::RESULT_BYTES_MAX;
 use concoord_core::object::CREATE;
 use concoord_core::protocol::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, STEPS, StepProgress, ToWorker, WAKE,
     Written, read_message, take_frame, write_frame,
 };
-use concoord_core::value::{Arguments, Exception, ExceptionDetails, Value};
+use concoord_core::value::Arguments;
 use concoord_core::version::Version;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -35,11 +34,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use rustix::process::Signal;
 
 use crate::interface::{self, InterfaceTuple};
-use crate::value::{arguments_to_python, from_python, raised};
-
-/// Limit for the traceback of an exception, in bytes. The end of a longer one is sent, which is the
-/// most useful part.
-const TRACEBACK_BYTES_MAX: usize = 32 << 10;
+use crate::value::{arguments_to_python, encode_raised, encode_result};
 
 /// Limit for one read from the socket, in bytes.
 const READ_BYTES: usize = 64 << 10;
@@ -414,7 +409,7 @@ impl<'py> Service<'py> {
                 None => Execution::Ended(self.no_method(call.method)),
             },
             // The constructor failed.
-            Err(error) => Execution::Ended(raise(self.host.py(), &error)),
+            Err(error) => Execution::Ended(self.raise(&error)),
         };
         Ok(match outcome {
             Execution::Ended(outcome) => StepProgress::Ended(call.number, outcome),
@@ -427,9 +422,9 @@ impl<'py> Service<'py> {
         let outcome = match self.host.call_method1("method_for_read", (class, name, &call.method)) {
             Ok(method) if method.is_none() => self.no_method(call.method.clone()),
             Ok(method) => {
-                run(&method, &call.arguments).unwrap_or_else(|error| raise(self.host.py(), &error))
+                self.execute(&method, &call.arguments).unwrap_or_else(|error| self.raise(&error))
             }
-            Err(error) => raise(self.host.py(), &error),
+            Err(error) => self.raise(&error),
         };
         Ok(StepProgress::Ended(call.number, outcome))
     }
@@ -452,7 +447,7 @@ impl<'py> Service<'py> {
     /// Executes a call. It may be parked, or wake parked calls.
     fn run_call(&self, method: &Bound<'py, PyAny>, arguments: &[u8]) -> PyResult<Execution> {
         let py = self.host.py();
-        let error = match run(method, arguments) {
+        let error = match self.execute(method, arguments) {
             Ok(outcome) => return Ok(Execution::Ended(outcome)),
             Err(error) => error,
         };
@@ -460,15 +455,32 @@ impl<'py> Service<'py> {
         {
             Ok(blocking_outcome) => blocking_outcome,
             // The `UnblockingReturn` is malformed.
-            Err(error) => return Ok(Execution::Ended(raise(py, &error))),
+            Err(error) => return Ok(Execution::Ended(self.raise(&error))),
         };
         Ok(match blocking_outcome.extract::<Option<(bool, Bound<'_, PyAny>)>>()? {
-            None => Execution::Ended(raise(py, &error)),
+            None => Execution::Ended(self.raise(&error)),
             Some((true, _)) => Execution::Parked,
             Some((false, value)) => {
-                Execution::Ended(encode(&value).unwrap_or_else(|error| raise(py, &error)))
+                Execution::Ended(self.returned(&value).unwrap_or_else(|error| self.raise(&error)))
             }
         })
+    }
+
+    /// Executes a method. All exceptions are returned, including `SystemExit`.
+    fn execute(&self, method: &Bound<'py, PyAny>, arguments: &[u8]) -> PyResult<Outcome> {
+        let (positional, keyword) = match Arguments::decode(arguments) {
+            Ok(arguments) => arguments_to_python(method.py(), &arguments)?,
+            Err(error) => return Ok(Outcome::Refused(Refusal::Malformed(error.to_string()))),
+        };
+        self.returned(&method.call(positional, keyword.as_ref())?)
+    }
+
+    fn returned(&self, result: &Bound<'py, PyAny>) -> PyResult<Outcome> {
+        encode_result(result, self.version).map(Outcome::Returned)
+    }
+
+    fn raise(&self, error: &PyErr) -> Outcome {
+        Outcome::Raised(encode_raised(self.host.py(), error, self.version))
     }
 
     /// Adds the calls that the call with this number has woken.
@@ -476,13 +488,12 @@ impl<'py> Service<'py> {
         if !self.passes_commands {
             return Ok(());
         }
-        let py = self.host.py();
         let ended = self.host.call_method0("take_ended")?;
         for (session, sequence, value) in ended.extract::<Vec<(u64, u64, Bound<'_, PyAny>)>>()? {
             let outcome = if value.is_instance_of::<PyBaseException>() {
-                raise(py, &PyErr::from_value(value))
+                self.raise(&PyErr::from_value(value))
             } else {
-                encode(&value).unwrap_or_else(|error| raise(py, &error))
+                self.returned(&value).unwrap_or_else(|error| self.raise(&error))
             };
             let call = CallId { session: SessionId(session), sequence };
             self.add(StepProgress::Woken(number, call, outcome))?;
@@ -522,55 +533,6 @@ fn written(bytes: &[u8], has_sets: bool) -> Written {
 enum Execution {
     Ended(Outcome),
     Parked,
-}
-
-/// Executes a method. All exceptions are returned, including `SystemExit`.
-fn run(method: &Bound<'_, PyAny>, arguments: &[u8]) -> PyResult<Outcome> {
-    let arguments = match Arguments::decode(arguments) {
-        Ok(arguments) => arguments,
-        Err(error) => return Ok(Outcome::Refused(Refusal::Malformed(error.to_string()))),
-    };
-    let (positional, keyword) = arguments_to_python(method.py(), &arguments)?;
-    encode(&method.call(positional, keyword.as_ref())?)
-}
-
-fn encode(result: &Bound<'_, PyAny>) -> PyResult<Outcome> {
-    let py = result.py();
-    let value = from_python(result).map_err(|error| error.within("the result").raise(py))?;
-    let bytes = value.encode().map_err(to_error)?;
-    if bytes.len() > RESULT_BYTES_MAX {
-        let words =
-            format!("the result takes {} bytes, {RESULT_BYTES_MAX} is the most", bytes.len());
-        return Err(PyValueError::new_err(words));
-    }
-    Ok(Outcome::Returned(bytes))
-}
-
-fn raise(py: Python<'_>, error: &PyErr) -> Outcome {
-    Outcome::Raised(encode_exception(raised(py, error)))
-}
-
-fn encode_exception(mut exception: Exception) -> Bytes {
-    let traceback = &mut exception.traceback;
-    let mut cut = traceback.len().saturating_sub(TRACEBACK_BYTES_MAX);
-    while !traceback.is_char_boundary(cut) {
-        cut += 1;
-    }
-    traceback.drain(..cut);
-    let bare = Exception {
-        module: exception.module.clone(),
-        name: exception.name.clone(),
-        details: exception
-            .details
-            .as_deref()
-            .and_then(|details| ExceptionDetails::new(details.bases.clone(), vec![])),
-        ..Exception::default()
-    };
-    let encoded = Value::Exception(Box::new(exception)).encode();
-    encoded
-        .ok()
-        .filter(|bytes| bytes.len() <= RESULT_BYTES_MAX)
-        .unwrap_or_else(|| Value::Exception(Box::new(bare)).encode().expect("names can be encoded"))
 }
 
 /// Waits for data from the replica or a snapshot process, and reads it. Returns false once the

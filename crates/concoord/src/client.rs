@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord_core::call::{Guard, ObjectName};
 use concoord_core::object::Interface;
 use concoord_core::protocol::Status;
@@ -85,7 +86,17 @@ impl Options {
         arguments: &Arguments,
     ) -> Result<NewCall, Error> {
         let arguments = reply::encode(method, arguments, self.class.as_deref())?;
-        Ok(NewCall {
+        Ok(self.encoded_call(call_options, thread, method, arguments))
+    }
+
+    fn encoded_call(
+        &self,
+        call_options: CallOptions,
+        thread: u64,
+        method: &str,
+        arguments: Bytes,
+    ) -> NewCall {
+        NewCall {
             object: call_options.object.unwrap_or_else(|| self.object()),
             thread: call_options.thread.unwrap_or(thread),
             guard: call_options.guard.map(Box::new),
@@ -96,7 +107,7 @@ impl Options {
             method: method.to_owned(),
             arguments,
             ..NewCall::default()
-        })
+        }
     }
 }
 
@@ -244,18 +255,10 @@ impl Client {
         timeout: Duration,
         interrupted: &mut dyn FnMut() -> bool,
     ) -> (Result<Value, Error>, Option<ReleasableReply>) {
-        let reply = self
-            .options
-            .new_call(call_options.clone(), thread_number(), method, arguments)
-            .and_then(|new_call| {
-                self.shared().wait_for(
-                    &self.bootstrap,
-                    |session, now, ticket| session.call(now, ticket, new_call),
-                    timeout,
-                    interrupted,
-                )
-            });
-        reply::releasable(reply)
+        match self.prepare(call_options.clone(), method, arguments, timeout) {
+            Ok(prepared) => self.call_prepared(prepared, interrupted),
+            Err(error) => (Err(error), None),
+        }
     }
 
     /// Releases what a call acquired whose result could not be delivered: releases the lock, or

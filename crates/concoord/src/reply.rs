@@ -5,7 +5,7 @@ use concoord_core::call::{Outcome, Refusal};
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_core::object::Interface;
 use concoord_core::protocol::Status;
-use concoord_core::value::ValueError;
+use concoord_core::value::{SizeLimit, ValueError, Writer};
 
 use crate::session::Reply;
 use crate::{Arguments, Error, Value};
@@ -16,17 +16,21 @@ pub(crate) fn encode(
     arguments: &Arguments,
     class: Option<&str>,
 ) -> Result<Bytes, Error> {
+    check_method(method, class)?;
+    let mut to = Writer::new(SizeLimit::of(ARGUMENT_BYTES_MAX));
+    to.arguments(arguments).map_err(Error::Encode)?;
+    to.finish().map_err(|error| Error::TooLarge { bytes: error.bytes, max: ARGUMENT_BYTES_MAX })
+}
+
+/// Checks the size of a method's name.
+pub(crate) fn check_method(method: &str, class: Option<&str>) -> Result<(), Error> {
     if method.len() > METHOD_BYTES_MAX {
         return Err(Error::Refusal(Refusal::NoSuchMethod {
             class: class.unwrap_or("the").to_owned(),
             method: method.to_owned(),
         }));
     }
-    let bytes = arguments.encode().map_err(Error::Encode)?;
-    if bytes.len() > ARGUMENT_BYTES_MAX {
-        return Err(Error::TooLarge { bytes: bytes.len(), max: ARGUMENT_BYTES_MAX });
-    }
-    Ok(bytes)
+    Ok(())
 }
 
 pub(crate) fn value(reply: Reply) -> Result<Value, Error> {

@@ -1,16 +1,37 @@
 //! The arguments of a call, bound to the parameters of its method.
 
+use std::cell::OnceCell;
+
 use num_bigint::BigInt;
 
 use crate::object::{Interface, Method};
-use crate::value::{Arguments, Exception, Value};
+use crate::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, Writer};
 
 /// A method with its arguments. The accessors return the value of the parameter at a position (from
 /// 0), or `None` if the call uses its default.
 pub struct BoundCall<'a> {
     interface: &'static Interface,
     method: &'static Method,
-    values: Vec<Option<&'a Value>>,
+    values: Vec<Option<Argument<'a>>>,
+    /// The limit for the result. A method that lists stored values must not build a larger one.
+    pub(crate) result_limit: SizeLimit,
+}
+
+/// An argument of a call.
+pub(crate) enum Argument<'a> {
+    Decoded(&'a Value),
+    /// It is decoded at its first use. That never happens if the object merely stores it.
+    Encoded(&'a [u8], OnceCell<Value>),
+}
+
+impl Argument<'_> {
+    /// Writes the argument as a value that is inside of `depth` others.
+    pub(crate) fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+        match self {
+            Self::Decoded(value) => to.value(value, depth),
+            Self::Encoded(bytes, _) => to.copy(bytes, depth),
+        }
+    }
 }
 
 impl Interface {
@@ -23,20 +44,45 @@ impl Interface {
         method: &str,
         arguments: &'a Arguments,
     ) -> Result<BoundCall<'a>, Exception> {
+        let positional = arguments.positional.iter().map(Argument::Decoded);
+        let keyword = arguments.keyword.iter().map(|(name, it)| (&**name, Argument::Decoded(it)));
+        self.bind_any(method, positional, keyword, SizeLimit::NONE)
+    }
+
+    /// Like [`Interface::bind`], for a call of a client.
+    pub(crate) fn bind_encoded<'a>(
+        &'static self,
+        method: &str,
+        arguments: &EncodedArguments<'a>,
+        result_limit: SizeLimit,
+    ) -> Result<BoundCall<'a>, Exception> {
+        let encoded = |bytes| Argument::Encoded(bytes, OnceCell::new());
+        let positional = arguments.positional.iter().copied().map(encoded);
+        let keyword = arguments.keyword.iter().map(|(name, bytes)| (*name, encoded(bytes)));
+        self.bind_any(method, positional, keyword, result_limit)
+    }
+
+    fn bind_any<'a>(
+        &'static self,
+        method: &str,
+        positional: impl ExactSizeIterator<Item = Argument<'a>>,
+        keyword: impl ExactSizeIterator<Item = (&'a str, Argument<'a>)>,
+        result_limit: SizeLimit,
+    ) -> Result<BoundCall<'a>, Exception> {
         let Some(method) = self.method(method) else {
             let class = self.class_name();
             let words = format!("'{class}' object has no attribute '{method}'");
             return Err(Exception::builtin("AttributeError", words));
         };
         // Most calls have no arguments, and then need no memory.
-        let is_empty = arguments.positional.is_empty() && arguments.keyword.is_empty();
+        let is_empty = positional.len() + keyword.len() == 0;
         let has_defaults = method.parameters.iter().all(|parameter| parameter.default.is_some());
         let values = if is_empty && has_defaults {
             vec![]
         } else {
-            method.bind(self.class_name(), arguments)?
+            method.bind_any(self.class_name(), positional, keyword)?
         };
-        Ok(BoundCall { interface: self, method, values })
+        Ok(BoundCall { interface: self, method, values, result_limit })
     }
 }
 
@@ -61,12 +107,22 @@ impl<'a> BoundCall<'a> {
 
     /// Returns the value of the parameter at this position; `None` if the call uses its default.
     #[must_use]
-    pub fn value(&self, at: usize) -> Option<&'a Value> {
-        self.values.get(at).copied().flatten()
+    pub fn value(&self, at: usize) -> Option<&Value> {
+        Some(match self.argument(at)? {
+            Argument::Decoded(value) => value,
+            Argument::Encoded(bytes, value) => {
+                value.get_or_init(|| Value::decode(bytes).expect("the arguments were checked"))
+            }
+        })
+    }
+
+    /// Like [`BoundCall::value`], but does not decode the argument.
+    pub(crate) fn argument(&self, at: usize) -> Option<&Argument<'a>> {
+        self.values.get(at)?.as_ref()
     }
 
     /// Returns the value of a parameter without a default.
-    pub(crate) fn required(&self, at: usize) -> &'a Value {
+    pub(crate) fn required(&self, at: usize) -> &Value {
         self.value(at).expect("binding refuses calls without it")
     }
 
@@ -101,7 +157,7 @@ impl<'a> BoundCall<'a> {
     }
 
     /// Returns the items of a list or tuple.
-    pub(crate) fn items(&self, at: usize) -> Result<&'a [Value], Exception> {
+    pub(crate) fn items(&self, at: usize) -> Result<&[Value], Exception> {
         let value = self.required(at);
         let (Value::List(items) | Value::Tuple(items)) = value else {
             return Err(self.wrong("a list or a tuple", value));
@@ -110,7 +166,7 @@ impl<'a> BoundCall<'a> {
     }
 
     /// Returns the items of a dict; no items for `None` and for the default.
-    pub(crate) fn pairs(&self, at: usize) -> Result<&'a [(Value, Value)], Exception> {
+    pub(crate) fn pairs(&self, at: usize) -> Result<&[(Value, Value)], Exception> {
         match self.value(at) {
             None | Some(Value::None) => Ok(&[]),
             Some(Value::Map(pairs)) => Ok(pairs),

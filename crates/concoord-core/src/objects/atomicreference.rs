@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::stored_value::StoredValue;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -29,7 +29,7 @@ impl Default for AtomicReference {
 
 impl AtomicReference {
     fn set(&mut self, value: StoredValue, context: &mut Context<'_>) -> StoredValue {
-        context.notify(value.value());
+        context.notify(value.output());
         std::mem::replace(&mut self.value, value)
     }
 }
@@ -46,29 +46,32 @@ impl Object for AtomicReference {
     ) -> Result<Reply, Exception> {
         Ok(Reply::Value(match call.method() {
             "set" => {
-                self.set(StoredValue::of(call.required(0))?, context);
+                self.set(StoredValue::of_argument(call, 0)?, context);
                 Value::None
             }
-            "get_and_set" => self.set(StoredValue::of(call.required(0))?, context).value(),
+            "get_and_set" => {
+                let before = self.set(StoredValue::of_argument(call, 0)?, context);
+                return Ok(before.output().into());
+            }
             "compare_and_set" => {
-                let new = StoredValue::of(call.required(1))?;
-                let is_it = StoredValue::of(call.required(0))? == self.value;
+                let new = StoredValue::of_argument(call, 1)?;
+                let is_it = StoredValue::of_argument(call, 0)? == self.value;
                 if is_it {
                     self.set(new, context);
                 }
                 Value::Bool(is_it)
             }
             INIT => {
-                self.set(StoredValue::of(call.value(0).unwrap_or(&Value::None))?, context);
+                self.set(StoredValue::of_argument(call, 0)?, context);
                 Value::None
             }
             _ => return Err(call.not_implemented()),
         }))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         match call.method() {
-            "get" => Ok(self.value.value()),
+            "get" => Ok(self.value.output()),
             _ => Err(call.not_implemented()),
         }
     }

@@ -10,7 +10,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -135,9 +135,9 @@ impl Object for Barrier {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let waiting = self.waiters.len();
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "parties" => self.parties.into(),
             "n_waiting" => waiting.into(),
             "broken" => self.broken.into(),
@@ -146,7 +146,7 @@ impl Object for Barrier {
                 Value::Str(format!("<DBarrier waiters={waiting}/{}>", self.parties))
             }
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

@@ -11,7 +11,7 @@ use super::wait_queue::{WaitQueue, Waiter};
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -164,17 +164,17 @@ impl Object for Condition {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let holder = self.mutex.holder();
         let state = if holder.is_some() { "locked" } else { "unlocked" };
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "locked" => holder.is_some().into(),
             "gettoken" => holder.map_or(Value::None, |holder| holder.token.into()),
             "__str__" | "__repr__" => {
                 Value::Str(format!("<DCondition {state} waiting={}>", self.sleeping.len()))
             }
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

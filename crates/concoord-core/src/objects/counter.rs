@@ -7,7 +7,7 @@ use num_bigint::BigInt;
 use super::interface_of;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply, Restore};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply, Restore};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -100,9 +100,9 @@ impl Object for Counter {
         Ok(Reply::Value(returned))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         match call.method() {
-            "get" | "getvalue" => return Ok(Value::from(&self.value)),
+            "get" | "getvalue" => return Ok(Output::from(&self.value)),
             "__str__" => {}
             _ => return Err(call.not_implemented()),
         }
@@ -114,7 +114,7 @@ impl Object for Counter {
             );
             return Err(Exception::builtin("ValueError", words));
         }
-        Ok(Value::Str(format!("The counter value is {}", self.value)))
+        Ok(Value::Str(format!("The counter value is {}", self.value)).into())
     }
 
     fn is_initial(&self) -> bool {
@@ -150,7 +150,7 @@ mod tests {
         let mut context = Context::new(Step::default(), CallId::default(), 0, &mut effects);
         match counter.apply(method, &Arguments { positional, keyword: vec![] }, &mut context)? {
             Reply::Value(value) => Ok(value),
-            Reply::Parked { .. } => panic!("a counter never waits"),
+            Reply::Encoded(_) | Reply::Parked { .. } => panic!("a counter returns at once"),
         }
     }
 

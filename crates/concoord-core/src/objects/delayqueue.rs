@@ -9,7 +9,7 @@ use super::interface_of;
 use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Interface};
+use crate::object::{Context, Interface, Output};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -48,7 +48,7 @@ impl ItemStore for ByDueTime {
                 return Err(Exception::builtin("ValueError", words));
             }
         };
-        Ok((due, StoredValue::of(call.required(0))?))
+        Ok((due, StoredValue::of_argument(call, 0)?))
     }
 
     fn push(&mut self, (due, item): (u64, StoredValue)) -> Result<(), Exception> {
@@ -57,9 +57,9 @@ impl ItemStore for ByDueTime {
         Ok(())
     }
 
-    fn pop(&mut self, clock_ms: u64) -> Option<Value> {
+    fn pop(&mut self, clock_ms: u64) -> Option<Output> {
         let next = self.items.first_entry().filter(|next| next.key().0 <= clock_ms)?;
-        Some(next.remove().value())
+        Some(next.remove().output())
     }
 
     fn put_back(&mut self, item: &Value) -> Result<(), Exception> {

@@ -11,7 +11,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -148,10 +148,10 @@ impl Object for DoubleBarrier {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let within = self.within.len();
         let waiting = self.entering.len();
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "parties" => self.parties.into(),
             "n_within" => within.into(),
             "n_waiting" => waiting.into(),
@@ -160,7 +160,7 @@ impl Object for DoubleBarrier {
                 self.parties
             )),
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

@@ -10,7 +10,7 @@ use super::wait_queue::{WaitQueue, Waiter};
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -44,7 +44,7 @@ impl Election {
         call: &BoundCall<'_>,
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
-        let value = StoredValue::of(call.value(0).unwrap_or(&Value::None))?;
+        let value = StoredValue::of_argument(call, 0)?;
         let timeout = WaitTimeout::of_wait(call, 1)?;
         match &mut self.leader {
             None => {
@@ -102,8 +102,7 @@ impl Leader {
     }
 
     fn notify(&self, context: &mut Context<'_>) {
-        let change = vec!["lead".into(), self.value.value(), self.epoch.into()];
-        context.notify(Value::Tuple(change));
+        context.notify(Output::tuple(["lead".into(), self.value.output(), self.epoch.into()]));
     }
 }
 
@@ -120,7 +119,7 @@ impl Object for Election {
         match call.method() {
             "campaign" => return self.campaign(call, context),
             "proclaim" => {
-                let value = StoredValue::of(call.required(0))?;
+                let value = StoredValue::of_argument(call, 0)?;
                 self.own_leadership(context)?.proclaim(value, context);
             }
             "resign" => {
@@ -143,18 +142,19 @@ impl Object for Election {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let leader = self.leader.as_ref();
         Ok(match call.method() {
-            "leader" => leader.map_or(Value::None, |leader| leader.value.value()),
-            "epoch" => leader.map_or(Value::None, |leader| leader.epoch.into()),
+            "leader" => leader.map_or(Output::Value(Value::None), |leader| leader.value.output()),
+            "epoch" => leader.map_or(Value::None, |leader| leader.epoch.into()).into(),
             "candidates" => {
-                Value::List(self.candidates.iter().map(|waiter| waiter.request.value()).collect())
+                let values = self.candidates.iter().map(|waiter| waiter.request.output());
+                Output::list(values, call.result_limit)?
             }
             "__str__" | "__repr__" => {
                 let epoch = leader.map_or_else(|| "None".into(), |leader| leader.epoch.to_string());
                 let waiting = self.candidates.len();
-                Value::Str(format!("<DElection epoch={epoch} candidates={waiting}>"))
+                Value::Str(format!("<DElection epoch={epoch} candidates={waiting}>")).into()
             }
             _ => return Err(call.not_implemented()),
         })

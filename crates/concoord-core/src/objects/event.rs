@@ -9,7 +9,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -75,14 +75,14 @@ impl Object for EventObject {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(match call.method() {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        Ok(Output::Value(match call.method() {
             "is_set" => self.is_set.into(),
             "__str__" | "__repr__" => {
                 Value::Str(format!("<DEvent {}>", if self.is_set { "set" } else { "unset" }))
             }
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {

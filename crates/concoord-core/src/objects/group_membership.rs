@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::page;
-use super::repr::repr;
-use super::stored_value::{Key, key_error};
+use super::repr;
+use super::stored_value::{Key, StoredValue, key_error};
 use super::table::Table;
 use crate::call::SessionId;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -36,24 +36,26 @@ impl MembershipObject {
         owner: Option<SessionId>,
         context: &mut Context<'_>,
     ) -> Result<bool, Exception> {
-        let is_new = self.members.put(Key::of(member)?, (), owner, context).is_none();
+        let key = Key::of(member)?;
+        let is_new = self.members.put(key.clone(), (), owner, context).is_none();
         if is_new {
-            notify("join", member, context);
+            notify("join", &key.original, context);
         }
         Ok(is_new)
     }
 
     fn leave(&mut self, member: &Value, context: &mut Context<'_>) -> Result<bool, Exception> {
-        let was_there = self.members.remove(&Key::of(member)?, context).is_some();
+        let key = Key::of(member)?;
+        let was_there = self.members.remove(&key, context).is_some();
         if was_there {
-            notify("leave", member, context);
+            notify("leave", &key.original, context);
         }
         Ok(was_there)
     }
 }
 
-fn notify(change: &str, member: &Value, context: &mut Context<'_>) {
-    context.notify(Value::Tuple(vec![change.into(), member.clone()]));
+fn notify(change: &str, member: &StoredValue, context: &mut Context<'_>) {
+    context.notify(Output::tuple([change.into(), member.output()]));
 }
 
 impl Object for MembershipObject {
@@ -82,7 +84,7 @@ impl Object for MembershipObject {
             }
             INIT => {
                 for member in self.members.keys() {
-                    notify("leave", &member, context);
+                    notify("leave", member, context);
                 }
                 self.members.clear(context);
                 Value::None
@@ -92,15 +94,17 @@ impl Object for MembershipObject {
         Ok(Reply::Value(returned))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         Ok(match call.method() {
-            "members" => Value::List(self.members.keys().collect()),
+            "members" => {
+                Output::list(self.members.keys().map(StoredValue::output), call.result_limit)?
+            }
             "page" => {
                 let members = self.members.after(page::after(call)?);
-                page::of(members.map(|(number, member, ())| (number, member)))
+                page::of(members.map(|(number, member, ())| (number, member.output())))?
             }
             "__contains__" => self.members.get(&Key::of(call.required(0))?).is_some().into(),
-            "__str__" => Value::Str(repr(&Value::List(self.members.keys().collect()))),
+            "__str__" => repr::of_list(self.members.keys(), call.result_limit)?,
             "get_size" | "__len__" => self.members.len().into(),
             _ => return Err(call.not_implemented()),
         })

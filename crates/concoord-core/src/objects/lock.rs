@@ -12,7 +12,7 @@ use super::mutex::Mutex;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -90,17 +90,17 @@ impl Object for Lock {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let levels = self.mutex.holder().map_or(0, |holder| holder.levels);
         let state = if levels == 0 { "unlocked" } else { "locked" };
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "locked" => Value::Bool(levels > 0),
             "__str__" | "__repr__" if self.is_reentrant => {
                 Value::Str(format!("<DRLock {state} count={levels}>"))
             }
             "__str__" | "__repr__" => Value::Str(format!("<DLock {state}>")),
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

@@ -10,7 +10,7 @@ use super::queue::{empty, wait_timeout_ms};
 use super::stored_value::StoredValue;
 use crate::call::{CallId, SessionId};
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -55,23 +55,23 @@ impl LockingQueue {
         // No call waits while an item is available.
         if let Some((number, item)) = self.free.pop_first() {
             let session = context.caller.session;
-            return Ok(Reply::Value(self.lease(Lease { session, number, item }, ms, context)));
+            return Ok(self.lease(Lease { session, number, item }, ms, context).into());
         }
         let Some(wait) = timeout else { return Err(empty()) };
         self.getting.push_back((context.call, ms));
         Ok(Reply::Parked { until: wait.map(|wait| context.after(wait)) })
     }
 
-    fn lease(&mut self, lease: Lease, ms: Option<u64>, context: &mut Context<'_>) -> Value {
+    fn lease(&mut self, lease: Lease, ms: Option<u64>, context: &mut Context<'_>) -> Output {
         let token = context.token();
-        let item = lease.item.value();
+        let item = lease.item.output();
         context.hold(lease.session);
         if let Some(ms) = ms {
             context.set_timer(token, context.after(ms));
         }
         self.leased.insert(token, lease);
         notify("get", token, context);
-        Value::Tuple(vec![token.into(), item])
+        Output::tuple([token.into(), item])
     }
 
     fn add(&mut self, item: StoredValue, context: &mut Context<'_>) {
@@ -94,7 +94,7 @@ impl LockingQueue {
             return;
         };
         let leased = self.lease(Lease { session: call.session, number, item }, ms, context);
-        context.answer(call, Ok(leased));
+        context.deliver(call, leased);
     }
 
     /// Ends a lease of a session that continues.
@@ -157,7 +157,7 @@ impl Object for LockingQueue {
         Ok(Reply::Value(match call.method() {
             "get" => return self.get(call, context),
             "put" => {
-                self.add(StoredValue::of(call.required(0))?, context);
+                self.add(StoredValue::of_argument(call, 0)?, context);
                 Value::None
             }
             "put_all" => {
@@ -197,15 +197,15 @@ impl Object for LockingQueue {
         }))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(match call.method() {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        Ok(Output::Value(match call.method() {
             "holds" => Value::Bool(self.guards(token(call)?)),
             "qsize" => self.free.len().into(),
             "empty" => Value::Bool(self.free.is_empty()),
             "leases" => self.leased.len().into(),
             "__len__" => (self.free.len() + self.leased.len()).into(),
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn timed_out(&mut self, parked: CallId, context: &mut Context<'_>) -> Result<Value, Exception> {

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
-use super::repr::repr;
+use super::repr;
 use super::stored_value::StoredValue;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -36,7 +36,7 @@ impl LogObject {
 
     fn append(&mut self, entry: StoredValue, context: &mut Context<'_>) -> u64 {
         let number = self.next();
-        context.notify(Value::Tuple(vec!["append".into(), number.into(), entry.value()]));
+        context.notify(Output::tuple(["append".into(), number.into(), entry.output()]));
         self.entries.push_back(entry);
         number
     }
@@ -52,14 +52,14 @@ impl LogObject {
         gone
     }
 
-    fn entries(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn entries(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let start = number(call, 0)?.saturating_sub(self.first);
         let limit = match call.value(1) {
             None | Some(Value::None) => usize::MAX,
             Some(_) => number(call, 1)? as usize,
         };
         let from = self.entries.iter().skip(start as usize);
-        Ok(Value::List(from.take(limit).map(StoredValue::value).collect()))
+        Output::list(from.take(limit).map(StoredValue::output), call.result_limit)
     }
 }
 
@@ -80,10 +80,10 @@ impl Object for LogObject {
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
         let returned = match call.method() {
-            "append" => self.append(StoredValue::of(call.required(0))?, context).into(),
+            "append" => self.append(StoredValue::of_argument(call, 0)?, context).into(),
             "write" => {
                 // If this entry is refused, the others must stay.
-                let entry = StoredValue::of(call.required(0))?;
+                let entry = StoredValue::of_argument(call, 0)?;
                 self.trim(u64::MAX, context);
                 self.append(entry, context).into()
             }
@@ -98,14 +98,12 @@ impl Object for LogObject {
         Ok(Reply::Value(returned))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         Ok(match call.method() {
             "read" => self.entries(call)?,
             "first" => self.first.into(),
             "next" => self.next().into(),
-            "__str__" => Value::Str(repr(&Value::List(
-                self.entries.iter().map(StoredValue::value).collect(),
-            ))),
+            "__str__" => repr::of_list(self.entries.iter(), call.result_limit)?,
             "__len__" => self.entries.len().into(),
             _ => return Err(call.not_implemented()),
         })

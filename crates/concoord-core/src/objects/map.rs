@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::page;
-use super::repr::repr;
+use super::repr;
 use super::stored_value::{Key, StoredValue, key_error};
 use super::table::Table;
 use crate::call::SessionId;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -52,7 +52,7 @@ impl Map {
         lifetime: Lifetime,
         context: &mut Context<'_>,
     ) -> Option<StoredValue> {
-        context.notify(Value::Tuple(vec!["put".into(), key.original.value(), value.value()]));
+        context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
         let id = key.clone();
         let item = Item { value, has_timer: lifetime.ms.is_some() };
         let before = self.entries.put(key, item, lifetime.owner, context);
@@ -71,7 +71,7 @@ impl Map {
     /// Sets the value of an existing key. Its lifetime does not change.
     fn replace(&mut self, key: &Key, value: StoredValue, context: &mut Context<'_>) -> bool {
         let Some(item) = self.entries.get_mut(key) else { return false };
-        context.notify(Value::Tuple(vec!["put".into(), key.original.value(), value.value()]));
+        context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
         item.value = value;
         true
     }
@@ -79,23 +79,23 @@ impl Map {
     fn remove(&mut self, key: &Key, context: &mut Context<'_>) -> Option<StoredValue> {
         let number = self.entries.number(key)?;
         let item = self.entries.remove(key, context)?;
-        removed(number, &key.original.value(), &item, context);
+        removed(number, &key.original, &item, context);
         Some(item.value)
     }
 
     fn clear(&mut self, context: &mut Context<'_>) {
         for (number, key, item) in self.entries.numbered() {
-            removed(number, &key, item, context);
+            removed(number, key, item, context);
         }
         self.entries.clear(context);
     }
 
-    fn value(&self, call: &BoundCall<'_>) -> Result<Option<Value>, Exception> {
+    fn value(&self, call: &BoundCall<'_>) -> Result<Option<Output>, Exception> {
         let item = self.entries.get(&Key::of(call.required(0))?);
-        Ok(item.map(|item| item.value.value()))
+        Ok(item.map(|item| item.value.output()))
     }
 
-    fn page(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn page(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let of = match call.value(1) {
             None => "items",
             Some(Value::Str(of)) if ["keys", "values", "items"].contains(&of.as_str()) => {
@@ -107,54 +107,45 @@ impl Map {
             }
         };
         let entries = self.entries.after(page::after(call)?);
-        Ok(page::of(entries.map(|(number, key, item)| {
-            let part = match of {
-                "keys" => key,
-                "values" => item.value.value(),
-                _ => Value::Tuple(vec![key, item.value.value()]),
-            };
-            (number, part)
-        })))
-    }
-
-    fn all(&self) -> impl Iterator<Item = (Value, Value)> {
-        self.entries.iter().map(|(key, item)| (key, item.value.value()))
+        page::of(entries.map(|(number, key, item)| (number, part(of, key, item))))
     }
 
     fn change(
         &mut self,
         call: &BoundCall<'_>,
         context: &mut Context<'_>,
-    ) -> Result<Value, Exception> {
+    ) -> Result<Output, Exception> {
         let key = Key::of(call.required(0))?;
-        let there = self.entries.get(&key).map(|item| item.value.value());
+        let there = self.entries.get(&key).map(|item| item.value.output());
         Ok(match (call.method(), there) {
             ("put", _) => {
-                let value = value(call, 1)?;
+                let value = StoredValue::of_argument(call, 1)?;
                 let lifetime = lifetime(call, context)?;
                 or_none(self.put((key, value), lifetime, context))
             }
             ("put_if_absent", None) => {
-                let value = value(call, 1)?;
+                let value = StoredValue::of_argument(call, 1)?;
                 let lifetime = lifetime(call, context)?;
                 self.put((key, value), lifetime, context);
-                Value::None
+                Value::None.into()
             }
             ("setdefault", None) => {
-                let value = value(call, 1)?;
+                let value = StoredValue::of_argument(call, 1)?;
                 self.put((key, value.clone()), Lifetime::default(), context);
-                value.value()
+                value.output()
             }
             ("put_if_absent" | "setdefault", Some(there)) => there,
-            ("replace", _) => Value::Bool(self.replace(&key, value(call, 1)?, context)),
+            ("replace", _) => {
+                self.replace(&key, StoredValue::of_argument(call, 1)?, context).into()
+            }
             ("compare_and_set", _) => {
-                let expected = value(call, 1)?;
-                let new = value(call, 2)?;
+                let expected = StoredValue::of_argument(call, 1)?;
+                let new = StoredValue::of_argument(call, 2)?;
                 let is_it = self.entries.get(&key).is_some_and(|item| item.value == expected);
-                Value::Bool(is_it && self.replace(&key, new, context))
+                (is_it && self.replace(&key, new, context)).into()
             }
             ("pop", None) => {
-                return call.value(1).cloned().ok_or_else(|| key_error(call.required(0)));
+                call.value(1).cloned().ok_or_else(|| key_error(call.required(0)))?.into()
             }
             ("pop" | "remove", _) => or_none(self.remove(&key, context)),
             _ => return Err(call.not_implemented()),
@@ -162,20 +153,25 @@ impl Map {
     }
 }
 
-fn value(call: &BoundCall<'_>, at: usize) -> Result<StoredValue, Exception> {
-    StoredValue::of(call.value(at).unwrap_or(&Value::None))
+/// Returns the item for an entry in the list of `keys`, `values` or `items`.
+fn part(of: &str, key: &StoredValue, item: &Item) -> Output {
+    match of {
+        "keys" => key.output(),
+        "values" => item.value.output(),
+        _ => Output::tuple([key.output(), item.value.output()]),
+    }
 }
 
-fn or_none(value: Option<StoredValue>) -> Value {
-    value.map_or(Value::None, |value| value.value())
+fn or_none(value: Option<StoredValue>) -> Output {
+    value.map_or(Output::Value(Value::None), |value| value.output())
 }
 
 /// Handles the removal of an entry: cancels its timer and notifies watchers.
-fn removed(number: u64, key: &Value, item: &Item, context: &mut Context<'_>) {
+fn removed(number: u64, key: &StoredValue, item: &Item, context: &mut Context<'_>) {
     if item.has_timer {
         context.cancel_timer(number);
     }
-    context.notify(Value::Tuple(vec!["remove".into(), key.clone()]));
+    context.notify(Output::tuple(["remove".into(), key.output()]));
 }
 
 fn lifetime(call: &BoundCall<'_>, context: &Context<'_>) -> Result<Lifetime, Exception> {
@@ -219,28 +215,30 @@ impl Object for Map {
             }
             "clear" => self.clear(context),
             "put" | "put_if_absent" | "setdefault" | "replace" | "compare_and_set" | "pop"
-            | "remove" => return self.change(call, context).map(Reply::Value),
+            | "remove" => return self.change(call, context).map(Reply::from),
             _ => return Err(call.not_implemented()),
         }
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         Ok(match call.method() {
-            "get" => {
-                self.value(call)?.unwrap_or_else(|| call.value(1).cloned().unwrap_or(Value::None))
-            }
+            "get" => self
+                .value(call)?
+                .unwrap_or_else(|| call.value(1).cloned().unwrap_or(Value::None).into()),
             "__getitem__" => self.value(call)?.ok_or_else(|| key_error(call.required(0)))?,
             "contains" | "__contains__" => {
                 self.entries.get(&Key::of(call.required(0))?).is_some().into()
             }
-            "keys" => Value::List(self.entries.keys().collect()),
-            "values" => Value::List(self.all().map(|(_, value)| value).collect()),
-            "items" => {
-                Value::List(self.all().map(|(key, value)| Value::Tuple(vec![key, value])).collect())
+            of @ ("keys" | "values" | "items") => {
+                let parts = self.entries.iter().map(|(key, item)| part(of, key, item));
+                Output::list(parts, call.result_limit)?
             }
             "page" => self.page(call)?,
-            "__str__" => Value::Str(repr(&Value::Map(self.all().collect()))),
+            "__str__" => {
+                let pairs = self.entries.iter().map(|(key, item)| (key, &item.value));
+                repr::of_dict(pairs, call.result_limit)?
+            }
             "size" | "__len__" => self.entries.len().into(),
             _ => return Err(call.not_implemented()),
         })
@@ -254,7 +252,7 @@ impl Object for Map {
 
     fn timer_fired(&mut self, number: u64, context: &mut Context<'_>) {
         if let Some((key, _)) = self.entries.remove_number(number, context) {
-            context.notify(Value::Tuple(vec!["remove".into(), key]));
+            context.notify(Output::tuple(["remove".into(), key.output()]));
         }
     }
 

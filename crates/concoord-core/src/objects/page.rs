@@ -6,8 +6,8 @@
 //! once.
 
 use crate::limits::STORED_BYTES_MAX;
-use crate::object::BoundCall;
-use crate::value::{Exception, Value};
+use crate::object::{BoundCall, Output};
+use crate::value::{Exception, SizeLimit, Value};
 
 /// Returns the argument `after` of `page`.
 ///
@@ -18,18 +18,20 @@ pub(super) fn after(call: &BoundCall<'_>) -> Result<u64, Exception> {
 }
 
 /// Creates a page with as many of these numbered items as fit.
-pub(super) fn of(items: impl Iterator<Item = (u64, Value)>) -> Value {
+pub(super) fn of(items: impl Iterator<Item = (u64, Output)>) -> Result<Output, Exception> {
     let mut page = Vec::new();
     let mut bytes = 0;
     let mut last = 0;
+    let mut next = Value::None;
     for (number, item) in items {
         bytes += item.encode().map_or(0, |encoded| encoded.len());
         // Each page has at least one item, or readers would make no progress.
         if bytes > STORED_BYTES_MAX && !page.is_empty() {
-            return Value::Tuple(vec![Value::from(last), Value::List(page)]);
+            next = Value::from(last);
+            break;
         }
         page.push(item);
         last = number;
     }
-    Value::Tuple(vec![Value::None, Value::List(page)])
+    Ok(Output::tuple([next.into(), Output::list(page.into_iter(), SizeLimit::NONE)?]))
 }

@@ -9,7 +9,7 @@ use super::interface_of;
 use super::order::{self, SortKey};
 use super::queue::{ItemStore, Queue};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface};
+use crate::object::{Context, Interface, Output};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -51,8 +51,8 @@ impl ItemStore for ByPriority {
         Ok(())
     }
 
-    fn pop(&mut self, _: u64) -> Option<Value> {
-        self.items.pop_first().map(|(item, _)| item.into_value())
+    fn pop(&mut self, _: u64) -> Option<Output> {
+        self.items.pop_first().map(|(item, _)| item.into_value().into())
     }
 
     fn put_back(&mut self, item: &Value) -> Result<(), Exception> {

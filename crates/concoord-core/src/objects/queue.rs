@@ -10,7 +10,7 @@ use super::interface_of;
 use super::stored_value::StoredValue;
 use crate::call::CallId;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, INIT, Interface, Object, PUT_BACK, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, PUT_BACK, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -37,7 +37,7 @@ pub(crate) trait ItemStore: Default + Send + Serialize + DeserializeOwned {
     fn push(&mut self, item: Self::Item) -> Result<(), Exception>;
 
     /// Removes and returns the next item that is available at this time of the clock.
-    fn pop(&mut self, clock_ms: u64) -> Option<Value>;
+    fn pop(&mut self, clock_ms: u64) -> Option<Output>;
 
     /// Puts back an item that [`ItemStore::pop`] has returned. It becomes the next one, unless the
     /// items are sorted by priority.
@@ -89,7 +89,7 @@ impl ItemStore for Fifo {
     }
 
     fn item(call: &BoundCall<'_>, _: &Context<'_>) -> Result<StoredValue, Exception> {
-        StoredValue::of(call.required(0))
+        StoredValue::of_argument(call, 0)
     }
 
     fn push(&mut self, item: StoredValue) -> Result<(), Exception> {
@@ -97,8 +97,8 @@ impl ItemStore for Fifo {
         Ok(())
     }
 
-    fn pop(&mut self, _: u64) -> Option<Value> {
-        self.0.pop_front().map(|item| item.value())
+    fn pop(&mut self, _: u64) -> Option<Output> {
+        self.0.pop_front().map(|item| item.output())
     }
 
     fn put_back(&mut self, item: &Value) -> Result<(), Exception> {
@@ -155,7 +155,7 @@ impl<S: ItemStore> Queue<S> {
             && let Some(item) = self.take(context)
         {
             self.serve(context);
-            return Ok(Reply::Value(item));
+            return Ok(item.into());
         }
         let Some(ms) = timeout else { return Err(empty()) };
         self.getting.push_back(context.call);
@@ -171,7 +171,7 @@ impl<S: ItemStore> Queue<S> {
         Ok(())
     }
 
-    fn take(&mut self, context: &mut Context<'_>) -> Option<Value> {
+    fn take(&mut self, context: &mut Context<'_>) -> Option<Output> {
         let item = self.items.pop(context.step.clock_ms)?;
         self.notify("get", context);
         Some(item)
@@ -189,7 +189,7 @@ impl<S: ItemStore> Queue<S> {
                 && let Some(item) = self.take(context)
             {
                 self.getting.pop_front();
-                context.answer(call, Ok(item));
+                context.deliver(call, item);
             } else if !self.is_full()
                 && let Some((call, item)) = self.putting.pop_front()
             {
@@ -312,13 +312,13 @@ impl<S: ItemStore> Object for Queue<S> {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(match call.method() {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        Ok(Output::Value(match call.method() {
             "empty" => Value::Bool(self.items.len() == 0),
             "full" => Value::Bool(self.is_full()),
             "qsize" | "__len__" => Value::from(self.items.len()),
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn timed_out(&mut self, parked: CallId, context: &mut Context<'_>) -> Result<Value, Exception> {

@@ -10,7 +10,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -144,10 +144,10 @@ impl Object for ReadWriteLock {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let readers = self.readers.len();
         let locked = !self.writer.is_empty();
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "readers" => readers.into(),
             "locked" => locked.into(),
             "__str__" | "__repr__" => Value::Str(format!(
@@ -155,7 +155,7 @@ impl Object for ReadWriteLock {
                 if locked { "locked" } else { "unlocked" }
             )),
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

@@ -1,6 +1,28 @@
 //! Values as text, like Python's `repr`.
 
-use crate::value::{Instance, InstanceKind, Value};
+use super::stored_value::StoredValue;
+use crate::object::Output;
+use crate::value::{Exception, Instance, InstanceKind, SizeLimit, Value};
+
+/// Returns the text of a list. Decodes only one of its items at a time.
+///
+/// # Errors
+/// `ResultTooLargeError`.
+pub(crate) fn of_list<'a>(
+    items: impl Iterator<Item = &'a StoredValue>,
+    limit: SizeLimit,
+) -> Result<Output, Exception> {
+    Output::listing(*b"[]", items.map(|item| repr(&item.value())), limit)
+}
+
+/// Returns the text of a dict, as [`of_list`] does.
+pub(crate) fn of_dict<'a>(
+    pairs: impl Iterator<Item = (&'a StoredValue, &'a StoredValue)>,
+    limit: SizeLimit,
+) -> Result<Output, Exception> {
+    let pairs = pairs.map(|(key, value)| [key, value].map(|it| repr(&it.value())).join(": "));
+    Output::listing(*b"{}", pairs, limit)
+}
 
 /// Returns the value as Python's `repr` prints it. Types of other modules are printed as the name
 /// of the class and a text, as in `Decimal('1.5')`.
@@ -21,7 +43,7 @@ pub(crate) fn repr(value: &Value) -> String {
         Value::Tuple(items) => format!("({})", listed(items)),
         Value::Map(pairs) => {
             let pairs = pairs.iter().map(|(key, value)| format!("{}: {}", repr(key), repr(value)));
-            format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
+            format!("{{{}}}", joined(pairs))
         }
         Value::Set(items) if items.is_empty() => "set()".into(),
         Value::Set(items) => format!("{{{}}}", listed(items)),
@@ -52,13 +74,17 @@ fn of_instance(instance: &Instance) -> String {
         }
         (_, fields) => {
             let fields = fields.iter().map(|(name, value)| format!("{name}={}", repr(value)));
-            format!("{}({})", instance.name, fields.collect::<Vec<_>>().join(", "))
+            format!("{}({})", instance.name, joined(fields))
         }
     }
 }
 
 fn listed(items: &[Value]) -> String {
-    items.iter().map(repr).collect::<Vec<_>>().join(", ")
+    joined(items.iter().map(repr))
+}
+
+fn joined(texts: impl Iterator<Item = String>) -> String {
+    texts.reduce(|all, text| all + ", " + &text).unwrap_or_default()
 }
 
 /// Returns the shortest text that is parsed as this float, in Python's notation.

@@ -11,7 +11,7 @@ use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
 use crate::call::{CallId, Caller, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Reply};
+use crate::object::{Context, INIT, Interface, Object, Output, Reply};
 use crate::value::{Exception, Value};
 
 /// The name of the class.
@@ -195,15 +195,15 @@ impl Object for Semaphore {
         Ok(Reply::Value(Value::None))
     }
 
-    fn query(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
         let bounded = if self.is_bounded { "Bounded" } else { "" };
-        Ok(match call.method() {
+        Ok(Output::Value(match call.method() {
             "getvalue" => self.value.into(),
             "__str__" | "__repr__" => {
                 Value::Str(format!("<D{bounded}Semaphore count={}>", self.value))
             }
             _ => return Err(call.not_implemented()),
-        })
+        }))
     }
 
     fn sends_changes(&self) -> bool {

@@ -5,8 +5,9 @@ use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
 use super::order;
-use crate::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX};
-use crate::value::{Exception, Instance, Value, ValueError};
+use crate::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
+use crate::object::{BoundCall, Output};
+use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, Writer};
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
 /// as well: 1 differs from 1.0.
@@ -20,18 +21,41 @@ impl StoredValue {
     /// # Errors
     /// `ValueError` if the value is too large or nests too deep to be returned later.
     pub(crate) fn of(value: &Value) -> Result<Self, Exception> {
-        let bytes = value.encode_stored().map_err(|_| {
+        Self::written(|to, depth| to.value(value, depth))
+    }
+
+    /// Takes the argument at this position, or `None` for its default, without decoding it.
+    ///
+    /// # Errors
+    /// As for [`StoredValue::of`].
+    pub(crate) fn of_argument(call: &BoundCall<'_>, at: usize) -> Result<Self, Exception> {
+        match call.argument(at) {
+            Some(argument) => Self::written(|to, depth| argument.write(to, depth)),
+            None => Self::of(&Value::None),
+        }
+    }
+
+    fn written(
+        write: impl FnOnce(&mut Writer, usize) -> Result<(), ValueError>,
+    ) -> Result<Self, Exception> {
+        let mut to = Writer::new(SizeLimit::of(STORED_BYTES_MAX));
+        // Leave some levels, so that the object can return the value within others.
+        write(&mut to, VALUE_DEPTH_MAX - STORED_DEPTH_MAX).map_err(|_| {
             let words = format!("a stored value may nest at most {STORED_DEPTH_MAX} levels deep");
             Exception::builtin("ValueError", words)
         })?;
-        if bytes.len() > STORED_BYTES_MAX {
+        to.finish().map(Self).map_err(|size| {
             let words = format!(
                 "a stored value may take at most {STORED_BYTES_MAX} bytes, not {}",
-                bytes.len()
+                size.bytes
             );
-            return Err(Exception::builtin("ValueError", words));
-        }
-        Ok(Self(bytes))
+            Exception::builtin("ValueError", words)
+        })
+    }
+
+    /// Returns the value as a result or a change. It shares the bytes.
+    pub(crate) fn output(&self) -> Output {
+        Output::Encoded(self.0.clone())
     }
 
     pub(crate) fn value(&self) -> Value {
@@ -78,6 +102,12 @@ impl Key {
         let id = if is_its_id { original.clone() } else { StoredValue::of(&canonical(value)?)? };
         Ok(Self { id, original })
     }
+}
+
+/// Returns bytes that are the same for all equal keys of a `Map`; `None` if the value is no key.
+#[must_use]
+pub fn key_id(value: &Value) -> Option<Bytes> {
+    Key::of(value).ok().map(|key| key.id.0)
 }
 
 /// Returns the canonical form of a key. Equal keys have the same one.

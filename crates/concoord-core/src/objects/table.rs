@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::stored_value::{Key, StoredValue};
 use crate::call::SessionId;
 use crate::object::Context;
-use crate::value::Value;
 
 /// A dictionary in insertion order, like a Python `dict`. An entry may belong to a session, and is
 /// removed when the session ends.
@@ -66,25 +65,25 @@ impl<T> Table<T> {
     }
 
     /// Returns the keys and items in insertion order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Value, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&StoredValue, &T)> {
         self.numbered().map(|(_, key, item)| (key, item))
     }
 
     /// Returns the numbers, keys and items of all entries in insertion order.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, Value, &T)> {
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &StoredValue, &T)> {
         self.after(0)
     }
 
     /// Returns the numbers, keys and items of the entries after this number in insertion order.
-    pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = (u64, Value, &T)> {
+    pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = (u64, &StoredValue, &T)> {
         let rest = (Bound::Excluded(number), Bound::Unbounded);
         self.order.range(rest).filter_map(|(number, id)| {
             let entry = self.entries.get(id)?;
-            Some((*number, entry.original.as_ref().unwrap_or(id).value(), &entry.item))
+            Some((*number, entry.original.as_ref().unwrap_or(id), &entry.item))
         })
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = Value> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &StoredValue> {
         self.iter().map(|(key, _)| key)
     }
 
@@ -130,7 +129,7 @@ impl<T> Table<T> {
         &mut self,
         number: u64,
         context: &mut Context<'_>,
-    ) -> Option<(Value, T)> {
+    ) -> Option<(StoredValue, T)> {
         let (key, entry) = self.take(number)?;
         self.remove_owner(number, entry.owner, context);
         Some((key, entry.item))
@@ -146,7 +145,7 @@ impl<T> Table<T> {
     }
 
     /// Removes and returns the entries of an ended session in insertion order.
-    pub(crate) fn lost(&mut self, session: SessionId) -> Vec<(u64, Value, T)> {
+    pub(crate) fn lost(&mut self, session: SessionId) -> Vec<(u64, StoredValue, T)> {
         let mut lost = Vec::new();
         while let Some(owned) = self.owned.range((session, 0)..=(session, u64::MAX)).next().copied()
         {
@@ -157,10 +156,10 @@ impl<T> Table<T> {
         lost
     }
 
-    fn take(&mut self, number: u64) -> Option<(Value, Entry<T>)> {
+    fn take(&mut self, number: u64) -> Option<(StoredValue, Entry<T>)> {
         let id = self.order.remove(&number)?;
         let entry = self.entries.remove(&id)?;
-        Some((entry.original.as_ref().unwrap_or(&id).value(), entry))
+        Some((entry.original.clone().unwrap_or(id), entry))
     }
 
     fn add_owner(&mut self, number: u64, owner: Option<SessionId>, context: &mut Context<'_>) {

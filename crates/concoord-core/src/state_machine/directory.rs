@@ -6,19 +6,21 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::native::outcome_of;
+use super::native::{outcome_of, raised};
 use super::parties::as_dict;
 use super::watches::Taken;
 use super::{Effect, Machine, State};
 use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use crate::code::Code;
 use crate::limits::OBJECTS_MAX;
-use crate::object::{CREATE, INIT, Interface};
+use crate::object::{CREATE, INIT, Interface, Output};
 use crate::objects;
 use crate::protocol::{
     DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
 };
-use crate::value::{Arguments, Exception, Value};
+use crate::value::{
+    Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, Writer,
+};
 use crate::version::Version;
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
@@ -205,11 +207,13 @@ impl Machine {
                     }
                     made
                 }
-                REMOVE => Ok(Some(self.remove(index, &call, emit))),
-                REVOKE => Ok(Some(self.revoke(&arguments))),
+                REMOVE => Ok(Some(self.remove(index, &call, emit).map(Output::Value))),
+                REVOKE => Ok(Some(self.revoke(&arguments).map(Output::Value))),
                 UPGRADE => return self.begin_upgrade(&call, emit),
-                CREATE => Ok(Some(self.check_limit(&call.object, &arguments))),
-                _ => Ok(Some(self.query(&call.object, &call.method, &arguments))),
+                CREATE => Ok(Some(self.check_limit(&call.object, &arguments).map(Output::Value))),
+                _ => {
+                    Ok(Some(self.query(&call.object, &call.method, &arguments).map(Output::Value)))
+                }
             },
         };
         match made {
@@ -281,7 +285,7 @@ impl Machine {
         &mut self,
         call: &Call,
         arguments: &Arguments,
-    ) -> Result<Option<Result<Value, Exception>>, Outcome> {
+    ) -> Result<Option<Result<Output, Exception>>, Outcome> {
         // A watch that began under version 1 may still end.
         if self.state.view.version >= Version::V2
             && arguments.positional.first() != Some(&Value::Bool(false))
@@ -300,18 +304,19 @@ impl Machine {
                 if !self.state.watches.begin(object, caller, step) {
                     return Err(Outcome::Refused(Refusal::TooManyCalls));
                 }
-                Ok(Value::from(step))
+                Ok(step.into())
             }
             Some(Value::Bool(false)) => {
                 self.state.watches.end(object, caller);
-                Ok(Value::None)
+                Ok(Value::None.into())
             }
             // Continue a watch after that step.
             Some(Value::Int(after)) => {
                 let after = u64::try_from(*after).unwrap_or(0);
                 match self.state.watches.take(object, caller, after) {
                     Taken::TooMany => return Err(Outcome::Refused(Refusal::TooManyCalls)),
-                    Taken::Changes(changes) => Ok(changes_as_value(&changes)),
+                    Taken::Changes(changes) => list_of_changes(&changes)
+                        .map_err(|error| Exception::builtin("ValueError", error.to_string())),
                     Taken::Missed => {
                         let words = "changes were missed: read the object and start a new watch";
                         Err(Exception::of("concoord.exception", "WatchLostError", words))
@@ -340,7 +345,7 @@ impl Machine {
     pub(super) fn notify(
         &mut self,
         object: ObjectId,
-        change: &Value,
+        change: &Output,
         emit: &mut impl FnMut(Effect),
     ) {
         if !self.state.watches.notify(object, self.state.step, change) {
@@ -362,15 +367,8 @@ impl Machine {
             return;
         }
         if let Some(id) = self.find(&call.object)
-            && let Ok(arguments) = Arguments::decode(&call.arguments)
+            && let Ok(change) = call_as_change(call)
         {
-            let keyword =
-                arguments.keyword.into_iter().map(|(name, value)| (Value::Str(name), value));
-            let change = Value::Tuple(vec![
-                Value::Str(call.method.clone()),
-                Value::Tuple(arguments.positional),
-                Value::Map(keyword.collect()),
-            ]);
             self.notify(id, &change, emit);
         }
     }
@@ -395,7 +393,7 @@ impl Machine {
             self.state.watches.unpark(id, parked);
             let words = format!("{name} was removed");
             let exception = Exception::of("concoord.exception", "ObjectRemovedError", words);
-            self.finish_parked(parked, outcome_of(Err(exception)), emit);
+            self.finish_parked(parked, raised(exception), emit);
         }
         self.state.waits.remove(id);
         self.state.watches.remove(id);
@@ -464,12 +462,31 @@ fn text(value: Option<&Value>) -> &str {
     if let Some(Value::Str(text)) = value { text } else { "" }
 }
 
-/// Returns a list of steps, each with its changes.
-fn changes_as_value(changes: &[(u64, Vec<Bytes>)]) -> Value {
-    let mut steps = Vec::with_capacity(changes.len());
-    for (step, changes) in changes {
-        let changes = changes.iter().map(|change| Value::decode(change).unwrap_or(Value::None));
-        steps.push(Value::Tuple(vec![Value::from(*step), Value::List(changes.collect())]));
+/// Returns `(method, args, kwargs)`.
+fn call_as_change(call: &Call) -> Result<Output, ValueError> {
+    let EncodedArguments { positional, keyword } = EncodedArguments::split(&call.arguments)?;
+    let mut to = Writer::new(SizeLimit::NONE);
+    to.begin(Collection::Tuple, 3);
+    to.str(&call.method);
+    to.begin(Collection::Tuple, positional.len());
+    positional.into_iter().try_for_each(|argument| to.copy(argument, 2))?;
+    to.begin_map(keyword.len());
+    for (name, argument) in keyword {
+        to.str(name);
+        to.copy(argument, 2)?;
     }
-    Value::List(steps)
+    Ok(Output::Encoded(to.into_bytes()))
+}
+
+/// Returns a list of steps, each with its changes.
+fn list_of_changes(steps: &[(u64, Vec<Bytes>)]) -> Result<Output, ValueError> {
+    let mut to = Writer::new(SizeLimit::NONE);
+    to.begin(Collection::List, steps.len());
+    for (step, changes) in steps {
+        to.begin(Collection::Tuple, 2);
+        to.value(&Value::from(*step), 2)?;
+        to.begin(Collection::List, changes.len());
+        changes.iter().try_for_each(|change| to.copy(change, 3))?;
+    }
+    Ok(Output::Encoded(to.into_bytes()))
 }

@@ -11,10 +11,13 @@ use super::{Effect, Machine};
 use crate::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use crate::error::RestoreError;
 use crate::limits::RESULT_BYTES_MAX;
-use crate::object::{Context, INIT, Object, ObjectEffect, Reply, Step};
+use crate::object::{Context, INIT, Object, ObjectEffect, Output, Reply, Step};
 use crate::objects;
 use crate::protocol::GET_OUTCOME;
-use crate::value::{Arguments, Exception, Value};
+use crate::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError};
+use crate::version::Version;
+
+const RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX);
 
 /// The built-in objects of this replica.
 #[derive(Default)]
@@ -118,10 +121,11 @@ impl Machine {
     /// Runs a call of a built-in object.
     pub(super) fn apply_native(&mut self, index: u64, call: &Call, emit: &mut impl FnMut(Effect)) {
         let id = call.id();
+        let limit = self.logged_result_limit();
         // The log contains a read if that acknowledges replies. It must not create its object.
         if !call.received.is_empty()
             && self.is_read_only(call)
-            && let Some(outcome) = self.read(call)
+            && let Some(outcome) = self.read_within(call, limit)
         {
             return self.finish(id, &outcome, emit);
         }
@@ -134,13 +138,16 @@ impl Machine {
         let token = guard.map(|guard| guard.token);
         let made = self.step(index, object, (id, call.thread), |native, context| {
             context.guard = token;
-            run(call, |arguments| native.apply(&call.method, arguments, context))
+            run(EncodedArguments::split(&call.arguments), |arguments| {
+                native
+                    .run(&native.interface().bind_encoded(&call.method, arguments, limit)?, context)
+            })
         });
         let Some((made, effects)) = made else { return };
         // An object with other arguments is not like a new one, even in its initial state.
         if call.method == INIT && matches!(made, Ok(Ok(_))) {
-            let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
-            self.state.directory.configure(object, arguments != Arguments::default());
+            let arguments = EncodedArguments::split(&call.arguments).unwrap_or_default();
+            self.state.directory.configure(object, arguments != EncodedArguments::default());
         }
         match made {
             Ok(Ok(Reply::Parked { until })) => {
@@ -160,8 +167,12 @@ impl Machine {
                 self.finish(id, &outcome_of(Ok(value)), emit);
                 self.apply_effects(object, effects, emit);
             }
+            Ok(Ok(Reply::Encoded(bytes))) => {
+                self.finish(id, &outcome_of(Ok(Output::Encoded(bytes))), emit);
+                self.apply_effects(object, effects, emit);
+            }
             Ok(Err(exception)) => {
-                self.finish(id, &outcome_of(Err(exception)), emit);
+                self.finish(id, &raised(exception), emit);
                 self.apply_effects(object, effects, emit);
             }
             Err(refusal) => {
@@ -169,6 +180,12 @@ impl Machine {
                 self.delete_if_initial(object);
             }
         }
+    }
+
+    /// Returns the limit for results of calls in the log. In version 1 their error has the exact size.
+    fn logged_result_limit(&self) -> SizeLimit {
+        let is_v1 = self.state.view.version < Version::V2;
+        if is_v1 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
     }
 
     /// Returns the object with that name, and creates it if it does not exist.
@@ -346,6 +363,10 @@ impl Machine {
 
     /// Runs a call that only reads. Returns `None` if the object is in the worker.
     pub(crate) fn read(&self, call: &Call) -> Option<Outcome> {
+        self.read_within(call, RESULT_LIMIT)
+    }
+
+    fn read_within(&self, call: &Call, limit: SizeLimit) -> Option<Outcome> {
         if !self.state.sessions.contains(call.session) {
             return Some(Outcome::Refused(Refusal::SessionExpired));
         }
@@ -357,11 +378,15 @@ impl Machine {
             Err(refusal) => return Some(Outcome::Refused(refusal)),
         };
         let made = if is_meta_read(&call.method) {
-            run(call, |arguments| self.query(&call.object, &call.method, arguments))
+            run(Arguments::decode(&call.arguments), |arguments| {
+                self.query(&call.object, &call.method, arguments).map(Output::Value)
+            })
         } else if place == Place::Worker {
             return None;
         } else {
-            run(call, |arguments| self.read_built_in(&call.object, &call.method, arguments))
+            run(EncodedArguments::split(&call.arguments), |arguments| {
+                self.read_built_in(&call.object, &call.method, arguments, limit)
+            })
         };
         Some(match made {
             Ok(result) => outcome_of(result),
@@ -373,17 +398,21 @@ impl Machine {
         &self,
         name: &ObjectName,
         method: &str,
-        arguments: &Arguments,
-    ) -> Result<Value, Exception> {
+        arguments: &EncodedArguments<'_>,
+        limit: SizeLimit,
+    ) -> Result<Output, Exception> {
+        let read = |object: &dyn Object| {
+            object.query(&object.interface().bind_encoded(method, arguments, limit)?)
+        };
         if let Some(native) = self.find(name).and_then(|id| self.built_ins.get(id)) {
-            return native.read(method, arguments);
+            return read(native);
         }
         // Reading an object that does not exist gives the result of a new one, and does not create
         // it.
         let Some(fresh) = self.built_ins.fresh(&self.normalize(name).class) else {
             return Err(Exception::builtin("LookupError", format!("there is no {name}")));
         };
-        fresh.read(method, arguments)
+        read(fresh.as_ref())
     }
 
     /// Returns a digest of the whole state. It covers the state of built-in objects, and all
@@ -402,12 +431,11 @@ impl Machine {
     }
 }
 
-/// Decodes the arguments and runs a method.
-fn run<T>(
-    call: &Call,
-    method: impl FnOnce(&Arguments) -> Result<T, Exception>,
+/// Runs a method, if its arguments are valid.
+fn run<A, T>(
+    arguments: Result<A, ValueError>,
+    method: impl FnOnce(&A) -> Result<T, Exception>,
 ) -> Result<Result<T, Exception>, Refusal> {
-    let arguments = Arguments::decode(&call.arguments);
     arguments
         .map(|arguments| method(&arguments))
         .map_err(|error| Refusal::Malformed(error.to_string()))
@@ -415,26 +443,17 @@ fn run<T>(
 
 /// Converts the result of a method to an outcome. If it can't be encoded or is too large, the
 /// outcome is an exception.
-pub(super) fn outcome_of(result: Result<Value, Exception>) -> Outcome {
-    match result {
-        // Most methods return None. Its encoding needs no memory of its own.
-        Ok(Value::None) => Outcome::Returned(Bytes::from_static(&[0xf6])),
-        Ok(value) => match value.encode() {
-            Ok(bytes) if bytes.len() <= RESULT_BYTES_MAX => Outcome::Returned(bytes),
-            Ok(bytes) => {
-                let words = format!(
-                    "the result takes {} bytes, {RESULT_BYTES_MAX} is the most",
-                    bytes.len()
-                );
-                raised(Exception::of("concoord.exception", "ResultTooLargeError", words))
-            }
-            Err(error) => raised(Exception::builtin("ValueError", error.to_string())),
-        },
-        Err(exception) => raised(exception),
-    }
+pub(super) fn outcome_of(result: Result<impl Into<Output>, Exception>) -> Outcome {
+    let encoded = result.and_then(|output| {
+        let bytes = output.into().encode();
+        let bytes = bytes.map_err(|error| Exception::builtin("ValueError", error.to_string()))?;
+        RESULT_LIMIT.check(bytes.len())?;
+        Ok(bytes)
+    });
+    encoded.map_or_else(raised, Outcome::Returned)
 }
 
-fn raised(exception: Exception) -> Outcome {
+pub(super) fn raised(exception: Exception) -> Outcome {
     let encoded = Value::Exception(Box::new(exception)).encode().or_else(|_| {
         let flat = Exception::builtin("ValueError", "the exception nests too deep");
         Value::Exception(Box::new(flat)).encode()

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ObjectId;
 use crate::call::{CallId, Caller, SessionId};
 use crate::limits::{SESSION_WATCHES_MAX, WATCH_BYTES_MAX, WATCH_CHANGES_MAX};
-use crate::value::Value;
+use crate::object::Output;
 
 /// Maximum changes in one reply.
 const TAKEN_MAX: usize = 1024;
@@ -180,7 +180,7 @@ impl Watches {
     }
 
     /// Records a change. Returns false if the object has no watchers.
-    pub(super) fn notify(&mut self, object: ObjectId, step: u64, change: &Value) -> bool {
+    pub(super) fn notify(&mut self, object: ObjectId, step: u64, change: &Output) -> bool {
         let Some(watch) = self.watched.get_mut(&object) else { return false };
         let Ok(change) = change.encode() else { return false };
         watch.bytes += change.len();

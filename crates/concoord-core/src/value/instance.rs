@@ -4,9 +4,9 @@
 //! objects can store instances, compare them and use them as keys as Python does, without the class
 //! itself.
 
-use minicbor::{Decoder, Encoder};
+use minicbor::Decoder;
 
-use super::{Value, ValueError, check_length, length, tag, tagged, vec_write};
+use super::{Value, ValueError, Writer, check_length, length};
 
 /// An instance of a user-defined class.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,14 +67,8 @@ impl Instance {
         Value::Tuple(self.values().cloned().collect())
     }
 
-    pub(super) fn write(&self, to: &mut Encoder<Vec<u8>>, depth: usize) -> Result<(), ValueError> {
-        vec_write(tagged(to, tag::INSTANCE).array(7));
-        let kind = InstanceKind::ALL.iter().position(|kind| *kind == self.kind);
-        vec_write(to.u8(kind.and_then(|kind| kind.try_into().ok()).expect("there are four kinds")));
-        vec_write(to.bool(self.hashable));
-        vec_write(to.bool(self.ordered));
-        vec_write(to.str(&self.module));
-        vec_write(to.str(&self.name));
+    pub(super) fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+        to.begin_instance((self.kind, self.hashable, self.ordered), &self.module, &self.name);
         write_named(&self.fields, to, depth)?;
         write_named(&self.uncompared, to, depth)
     }
@@ -97,12 +91,12 @@ impl Instance {
 /// Writes named values as a map, in order.
 pub(super) fn write_named(
     named: &[(String, Value)],
-    to: &mut Encoder<Vec<u8>>,
+    to: &mut Writer,
     depth: usize,
 ) -> Result<(), ValueError> {
-    vec_write(to.map(named.len() as u64));
+    to.begin_map(named.len());
     named.iter().try_for_each(|(name, value)| {
-        vec_write(to.str(name));
+        to.str(name);
         value.write(to, depth + 1)
     })
 }

@@ -6,7 +6,7 @@ use concoord_core::code::Code;
 use concoord_core::error::RestoreError;
 use concoord_core::fingerprint::Fingerprint;
 use concoord_core::object::BoundCall;
-use concoord_core::object::{Context, Interface, Method, Object, Reply, Restore};
+use concoord_core::object::{Context, Interface, Method, Object, Output, Reply, Restore};
 use concoord_core::value::{Exception, Value};
 
 /// The list that clients append to. The simulation can read it directly.
@@ -50,8 +50,8 @@ impl Object for List {
         }
     }
 
-    fn query(&self, _: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(Value::Int(self.0.lock().unwrap().len() as i64))
+    fn query(&self, _: &BoundCall<'_>) -> Result<Output, Exception> {
+        Ok(Value::Int(self.0.lock().unwrap().len() as i64).into())
     }
 }
 

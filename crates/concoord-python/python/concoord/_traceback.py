@@ -6,12 +6,32 @@ import os
 import sys
 import traceback
 
+CUT_LENGTH = 4096
+"""How much remains of a message that is too large for a reply."""
+
 
 def text(error: BaseException) -> str:
     """Format a traceback. Name files as they are imported, without the folder they are in."""
     summary = traceback.TracebackException.from_exception(error)
     _shorten(summary)
     return "".join(summary.format())
+
+
+def frames(error: BaseException) -> str:
+    """Format the traceback of an exception that is too large, without its message and causes."""
+    summary = traceback.TracebackException(Exception, Exception(), error.__traceback__)
+    _shorten(summary)
+    last = f"{type(error).__qualname__}: [cut: the exception is too large for a reply]\n"
+    return "".join(["Traceback (most recent call last):\n", *summary.stack.format(), last])
+
+
+def cut(part: object) -> str | bytes:
+    """Return what remains of a large argument or attribute of an exception."""
+    if isinstance(part, str):
+        return f"{part[:CUT_LENGTH]} [cut: {len(part)} characters in all]"
+    if isinstance(part, bytes):
+        return part[:CUT_LENGTH] + f" [cut: {len(part)} bytes in all]".encode()
+    return f"[cut: a large {type(part).__qualname__}]"
 
 
 def user_text(error: BaseException) -> str:

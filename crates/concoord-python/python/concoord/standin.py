@@ -4,16 +4,19 @@ A method may return instances of dataclasses, named tuples and enums. A program 
 the class gets an instance of it. Any other program gets a `Record` or a `Row` with the same
 attributes. If it sends the stand-in to a program that has the class, that program gets an instance
 of the class.
+
+`Unreadable` stands in for a value that Python can't create at all.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Record", "Row"]
+__all__ = ["Record", "Row", "Unreadable"]
 
 DATACLASS, NAMED_TUPLE, ENUM, VALUE_ENUM = range(4)
 """The kinds of classes, in the order of `InstanceKind` in the Rust core.
@@ -128,3 +131,19 @@ class Row(tuple[Any, ...]):
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the stand-in with the name of the original class."""
         return Row, (self.__concoord_origin__, self._asdict())
+
+
+@dataclasses.dataclass(frozen=True)
+class Unreadable:
+    """A stand-in for a value that Python refuses, such as the 32nd of a month or a set of lists.
+
+    A client in another language may have stored it. As an argument, the stand-in is that value
+    again, so `map.remove(key)` works with it.
+    """
+
+    kind: str
+    """The name of the type, such as `"date"`."""
+    reason: str = dataclasses.field(compare=False)
+    """The exception that Python has raised, as text."""
+    encoded: bytes = dataclasses.field(repr=False)
+    """The value as CBOR."""

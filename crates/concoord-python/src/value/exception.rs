@@ -2,91 +2,103 @@
 //! attributes. `concoord._records` has the part in Python. It never imports a module that a peer
 //! names.
 
-use concoord_core::value::{Exception, ExceptionDetails};
+use concoord_core::value::{Collection, Exception, ExceptionDetails};
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
 
-use super::instance::{Named, attributes_from_python, attributes_to_python};
-use super::{Unencodable, from_python_at, inside, or_repr, tuple};
+use super::instance::Named;
+use super::{Decoder, Encoder, Written};
 
-/// Module, name, arguments, built-in base classes, attributes.
-type Parts<'py> = (String, String, Bound<'py, PyTuple>, Vec<String>, Named<'py>);
-
-/// Converts an exception that is an argument or a result. All of its arguments and attributes must
-/// have an encoding.
-pub(super) fn from_python(
-    exception: &Bound<'_, PyBaseException>,
-    depth: usize,
-) -> Result<Exception, Unencodable> {
-    let (module, name, args, bases, attributes) = parts(exception)?;
-    let args = args.iter().enumerate().map(|(index, argument)| {
-        let value = from_python_at(&argument, depth + 1);
-        value.map_err(|error| inside(error, depth, || format!("args[{index}]")))
-    });
-    let args = args.collect::<Result<_, _>>()?;
-    let details = ExceptionDetails::new(bases, attributes_from_python(attributes, depth)?);
-    Ok(Exception { module, name, args, details, traceback: String::new() })
+/// What an exception consists of, without its traceback.
+#[derive(FromPyObject)]
+pub(super) struct Parts<'py> {
+    #[pyo3(item(0))]
+    pub(super) module: String,
+    #[pyo3(item(1))]
+    pub(super) name: String,
+    #[pyo3(item(2))]
+    pub(super) args: Vec<Bound<'py, PyAny>>,
+    /// The built-in base classes.
+    #[pyo3(item(3))]
+    pub(super) bases: Vec<String>,
+    #[pyo3(item(4))]
+    pub(super) attributes: Named<'py>,
 }
 
-/// Converts an exception that a method raised. If an argument or attribute can't be encoded, its
-/// `repr` takes its place, so that the exception always reaches the caller.
-pub(crate) fn raised(py: Python<'_>, error: &PyErr) -> Exception {
-    // Before Python 3.12, only `into_value` stores the traceback in the exception.
-    let exception = error.clone_ref(py).into_value(py).into_bound(py);
-    let traceback = traceback(&exception).unwrap_or_default();
-    let Ok((module, name, args, bases, attributes)) = parts(&exception) else {
-        return Exception { traceback, ..Exception::builtin("Exception", exception.to_string()) };
-    };
-    // The depth is 2, because the arguments are in a list in the exception.
-    let args = args.iter().map(|argument| or_repr(&argument, 2)).collect();
-    let attributes = attributes.iter().map(|(name, value)| (name.clone(), or_repr(value, 2)));
-    Exception {
-        module,
-        name,
-        args,
-        details: ExceptionDetails::new(bases, attributes.collect()),
-        traceback,
+impl<'py> Parts<'py> {
+    pub(super) fn of(exception: &Bound<'py, PyBaseException>) -> PyResult<Self> {
+        let records = exception.py().import("concoord._records")?;
+        records.call_method1("serialize_exception", (exception,))?.extract()
     }
 }
 
-fn parts<'py>(exception: &Bound<'py, PyBaseException>) -> PyResult<Parts<'py>> {
-    let records = exception.py().import("concoord._records")?;
-    records.call_method1("serialize_exception", (exception,))?.extract()
-}
-
-fn traceback(exception: &Bound<'_, PyBaseException>) -> PyResult<String> {
-    exception.py().import("concoord._traceback")?.call_method1("text", (exception,))?.extract()
-}
-
-/// Converts an exception to a Python object. If the class is unknown here, this creates a
-/// `RemoteError`.
-pub(super) fn to_python<'py>(
-    py: Python<'py>,
-    exception: &Exception,
-) -> PyResult<Bound<'py, PyAny>> {
-    let Exception { module, name, args, traceback, details } = exception;
-    let ExceptionDetails { bases, attributes } = details.as_deref().cloned().unwrap_or_default();
-    let attributes = attributes_to_python(py, &attributes)?;
-    let parts = (module, name, tuple(py, args)?, bases, attributes, traceback);
-    py.import("concoord._records")?.call_method1("deserialize_exception", parts)
-}
-
-/// Returns the error to raise for an exception that a method raised on the replica. Its cause
-/// contains the traceback of the replica.
-pub(crate) fn raise(py: Python<'_>, exception: &Exception) -> PyErr {
-    let error = match to_python(py, exception) {
-        Ok(object) => PyErr::from_value(object),
-        Err(error) => return error,
-    };
-    let cause = |text: &str| -> PyResult<PyErr> {
-        let class = py.import("concoord.exception")?.getattr("RemoteTraceback")?;
-        Ok(PyErr::from_value(class.call1((text,))?))
-    };
-    if !exception.traceback.is_empty()
-        && let Ok(cause) = cause(&exception.traceback)
-    {
-        error.set_cause(py, Some(cause));
+impl<'py> Encoder<'py> {
+    /// Writes an exception that is an argument or a result. All of its arguments and attributes
+    /// must have an encoding.
+    pub(super) fn exception(
+        &mut self,
+        exception: &Bound<'py, PyBaseException>,
+        depth: usize,
+    ) -> Written {
+        self.exception_parts(&Parts::of(exception)?, depth, Self::object, String::new)
     }
-    error
+
+    /// Writes an exception, each argument and attribute with `write`. Calls `traceback` only after
+    /// the arguments have proved to fit, since it contains them as text.
+    pub(super) fn exception_parts(
+        &mut self,
+        parts: &Parts<'py>,
+        depth: usize,
+        write: impl Fn(&mut Self, &Bound<'py, PyAny>, usize) -> Written,
+        traceback: impl FnOnce() -> String,
+    ) -> Written {
+        self.to.begin_exception(&parts.module, &parts.name);
+        self.to.begin(Collection::List, parts.args.len());
+        for (index, argument) in parts.args.iter().enumerate() {
+            write(self, argument, depth + 1)
+                .map_err(|error| error.inside(depth, || format!("args[{index}]")))?;
+        }
+        self.to.check(1)?;
+        self.to.str(&traceback());
+        self.to.begin(Collection::List, parts.bases.len());
+        for base in &parts.bases {
+            self.to.str(base);
+        }
+        self.attributes(&parts.attributes, depth, write)
+    }
+}
+
+impl Decoder {
+    /// Converts an exception. If the class is unknown here, this creates a `RemoteError`.
+    pub(super) fn exception<'py>(
+        self,
+        py: Python<'py>,
+        exception: &Exception,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let Exception { module, name, args, traceback, details } = exception;
+        let none = ExceptionDetails::default();
+        let ExceptionDetails { bases, attributes } = details.as_deref().unwrap_or(&none);
+        let attributes = self.attributes(py, attributes)?;
+        let parts = (module, name, self.tuple(py, args)?, bases, attributes, traceback);
+        py.import("concoord._records")?.call_method1("deserialize_exception", parts)
+    }
+
+    /// Returns the error to raise for an exception that a method raised on the replica. Its cause
+    /// contains the traceback of the replica.
+    pub(crate) fn raise(self, py: Python<'_>, exception: &Exception) -> PyErr {
+        let error = match self.exception(py, exception) {
+            Ok(object) => PyErr::from_value(object),
+            Err(error) => return error,
+        };
+        let cause = |text: &str| -> PyResult<PyErr> {
+            let class = py.import("concoord.exception")?.getattr("RemoteTraceback")?;
+            Ok(PyErr::from_value(class.call1((text,))?))
+        };
+        if !exception.traceback.is_empty()
+            && let Ok(cause) = cause(&exception.traceback)
+        {
+            error.set_cause(py, Some(cause));
+        }
+        error
+    }
 }

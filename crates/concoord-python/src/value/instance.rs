@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
-use super::{Unencodable, from_python_at, inside, or_repr, to_python as value_to_python};
+use super::{Decoder, Encoder, Unencodable, Written};
 
 /// Attributes by name.
 pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
@@ -14,55 +14,61 @@ pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
 /// Kind, hashable, ordered, module, name, fields, other attributes.
 type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 
-/// Converts a dataclass, named tuple or enum member. Returns `None` for any other object.
-pub(super) fn from_python(
-    object: &Bound<'_, PyAny>,
-    depth: usize,
-) -> Result<Option<Instance>, Unencodable> {
-    let parts = object.py().import("concoord._records")?.call_method1("serialize", (object,))?;
-    let Some(parts) = parts.extract::<Option<Parts<'_>>>()? else { return Ok(None) };
-    let (kind, hashable, ordered, module, name, fields, uncompared) = parts;
-    let kind = *InstanceKind::ALL
-        .get(kind)
-        .ok_or_else(|| PyValueError::new_err("there are four kinds of instances"))?;
-    let fields = if kind == InstanceKind::Enum {
+impl<'py> Encoder<'py> {
+    /// Writes a dataclass, named tuple or enum member. Any other object has no encoding.
+    pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
+        let records = object.py().import("concoord._records")?;
+        let parts = records.call_method1("serialize", (object,))?.extract::<Option<Parts<'_>>>()?;
+        let parts = parts.ok_or_else(|| Unencodable::class(&object.get_type()))?;
+        let (kind, hashable, ordered, module, name, fields, uncompared) = parts;
+        let kind = *InstanceKind::ALL
+            .get(kind)
+            .ok_or_else(|| PyValueError::new_err("there are four kinds of instances"))?;
+        self.to.begin_instance((kind, hashable, ordered), &module, &name);
         // A member is found by its name. Its value is for programs that lack the class.
-        fields.iter().map(|(name, value)| (name.clone(), or_repr(value, depth + 1))).collect()
-    } else {
-        attributes_from_python(fields, depth)?
-    };
-    let uncompared = attributes_from_python(uncompared, depth)?;
-    Ok(Some(Instance { kind, hashable, ordered, module, name, fields, uncompared }))
+        let field = if kind == InstanceKind::Enum { Self::object_or_repr } else { Self::object };
+        self.attributes(&fields, depth, field)?;
+        self.attributes(&uncompared, depth, Self::object)
+    }
+
+    /// Writes the attributes of an object at this depth, each with `write`.
+    pub(super) fn attributes(
+        &mut self,
+        attributes: &[(String, Bound<'py, PyAny>)],
+        depth: usize,
+        write: impl Fn(&mut Self, &Bound<'py, PyAny>, usize) -> Written,
+    ) -> Written {
+        self.to.begin_map(attributes.len());
+        for (name, value) in attributes {
+            self.to.str(name);
+            write(self, value, depth + 1)
+                .map_err(|error| error.inside(depth, || format!("attribute '{name}'")))?;
+        }
+        Ok(())
+    }
 }
 
-/// Creates the Python object: an instance of its class if that is imported, otherwise a stand-in.
-pub(super) fn to_python<'py>(py: Python<'py>, instance: &Instance) -> PyResult<Bound<'py, PyAny>> {
-    let Instance { kind, hashable, ordered, module, name, fields, uncompared } = instance;
-    let kind = InstanceKind::ALL.iter().position(|each| each == kind);
-    let fields = attributes_to_python(py, fields)?;
-    let parts =
-        (kind, hashable, ordered, module, name, fields, attributes_to_python(py, uncompared)?);
-    py.import("concoord._records")?.call_method1("deserialize", parts)
-}
+impl Decoder {
+    /// Creates an instance of the class if that is imported, otherwise a stand-in.
+    pub(super) fn instance<'py>(
+        self,
+        py: Python<'py>,
+        instance: &Instance,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let Instance { kind, hashable, ordered, module, name, fields, uncompared } = instance;
+        let kind = InstanceKind::ALL.iter().position(|each| each == kind);
+        let fields = self.attributes(py, fields)?;
+        let parts =
+            (kind, hashable, ordered, module, name, fields, self.attributes(py, uncompared)?);
+        py.import("concoord._records")?.call_method1("deserialize", parts)
+    }
 
-pub(super) fn attributes_from_python(
-    attributes: Named<'_>,
-    depth: usize,
-) -> Result<Vec<(String, Value)>, Unencodable> {
-    let attributes = attributes.into_iter().map(|(name, value)| {
-        let value = from_python_at(&value, depth + 1);
-        let value =
-            value.map_err(|error| inside(error, depth, || format!("attribute '{name}'")))?;
-        Ok((name, value))
-    });
-    attributes.collect()
-}
-
-pub(super) fn attributes_to_python<'py>(
-    py: Python<'py>,
-    attributes: &[(String, Value)],
-) -> PyResult<Bound<'py, PyList>> {
-    let attributes = attributes.iter();
-    let attributes = attributes.map(|(name, value)| Ok((name, value_to_python(py, value)?)));
-    PyList::new(py, attributes.collect::<PyResult<Vec<_>>>()?)
+    pub(super) fn attributes<'py>(
+        self,
+        py: Python<'py>,
+        attributes: &[(String, Value)],
+    ) -> PyResult<Bound<'py, PyList>> {
+        let attributes = attributes.iter().map(|(name, value)| Ok((name, self.object(py, value)?)));
+        PyList::new(py, attributes.collect::<PyResult<Vec<_>>>()?)
+    }
 }

@@ -7,6 +7,8 @@ use concoord_core::value::Value;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
+use super::Decoder;
+
 /// Maximum number of keys with the same hash. Ordinary values have a few: `hash(-1) == hash(-2)`.
 const COLLIDING_KEYS_MAX: usize = 64;
 
@@ -14,32 +16,35 @@ const COLLIDING_KEYS_MAX: usize = 64;
 /// quadratic time, too: of nested frozensets, or of an `int` and a `Decimal`.
 const COLLIDING_BYTES_MAX: usize = 2 << 10;
 
-/// Converts the keys. Raises `ValueError` if they exceed a limit.
-pub(super) fn to_python<'py, 'a>(
-    py: Python<'py>,
-    keys: impl ExactSizeIterator<Item = &'a Value>,
-) -> PyResult<Vec<Bound<'py, PyAny>>> {
-    let mut objects = Vec::with_capacity(keys.len());
-    let mut hashes = Vec::new();
-    for key in keys {
-        let object = super::to_python(py, key)?;
-        // The common keys need no check: texts and bytes use SipHash, and at most ten integers of
-        // 64 bits share a hash.
-        if !matches!(key, Value::Str(_) | Value::Bytes(_) | Value::Int(_)) {
-            hashes.push((object.hash()?, key));
+impl Decoder {
+    /// Converts the keys. Raises `ValueError` if they exceed a limit.
+    pub(super) fn keys<'py, 'a>(
+        self,
+        py: Python<'py>,
+        keys: impl ExactSizeIterator<Item = &'a Value>,
+    ) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let mut objects = Vec::with_capacity(keys.len());
+        let mut hashes = Vec::new();
+        for key in keys {
+            let object = self.object(py, key)?;
+            // The common keys need no check: texts and bytes use SipHash, and at most ten integers of
+            // 64 bits share a hash.
+            if !matches!(key, Value::Str(_) | Value::Bytes(_) | Value::Int(_)) {
+                hashes.push((object.hash()?, key));
+            }
+            objects.push(object);
         }
-        objects.push(object);
-    }
-    hashes.sort_unstable_by_key(|(hash, _)| *hash);
-    for group in hashes.chunk_by(|a, b| a.0 == b.0).filter(|group| group.len() > 1) {
-        let sizes = group.iter().flat_map(|(_, key)| key.encode()).map(|bytes| bytes.len());
-        if group.len() > COLLIDING_KEYS_MAX || sizes.sum::<usize>() > COLLIDING_BYTES_MAX {
-            return Err(PyValueError::new_err(format!(
-                "a set or dict has more than {COLLIDING_KEYS_MAX} keys or {COLLIDING_BYTES_MAX} \
+        hashes.sort_unstable_by_key(|(hash, _)| *hash);
+        for group in hashes.chunk_by(|a, b| a.0 == b.0).filter(|group| group.len() > 1) {
+            let sizes = group.iter().flat_map(|(_, key)| key.encode()).map(|bytes| bytes.len());
+            if group.len() > COLLIDING_KEYS_MAX || sizes.sum::<usize>() > COLLIDING_BYTES_MAX {
+                return Err(PyValueError::new_err(format!(
+                    "a set or dict has more than {COLLIDING_KEYS_MAX} keys or {COLLIDING_BYTES_MAX} \
                  bytes of keys with the same hash, which is too slow in Python: use other keys, \
                  such as strings"
-            )));
+                )));
+            }
         }
+        Ok(objects)
     }
-    Ok(objects)
 }

@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::{Client, thread_number};
 use crate::reply::{self, ReleasableReply};
 use crate::session::{NewCall, Reply, Session, Ticket};
@@ -172,6 +174,35 @@ impl Client {
     ) -> Result<PreparedCall, Error> {
         let new_call = self.options.new_call(call_options, thread_number(), method, arguments)?;
         Ok(PreparedCall { new_call, timeout })
+    }
+
+    /// Like [`Client::prepare`], for arguments that are encoded already and within their limit.
+    #[doc(hidden)] // Only for the Python package.
+    pub fn prepare_encoded(
+        &self,
+        call_options: CallOptions,
+        method: &str,
+        arguments: Bytes,
+        timeout: Duration,
+    ) -> Result<PreparedCall, Error> {
+        reply::check_method(method, self.options.class.as_deref())?;
+        let new_call = self.options.encoded_call(call_options, thread_number(), method, arguments);
+        Ok(PreparedCall { new_call, timeout })
+    }
+
+    /// Like [`Client::call_releasable`], for a call that is encoded already.
+    #[doc(hidden)] // As above.
+    pub fn call_prepared(
+        &self,
+        PreparedCall { new_call, timeout }: PreparedCall,
+        interrupted: &mut dyn FnMut() -> bool,
+    ) -> (Result<Value, Error>, Option<ReleasableReply>) {
+        reply::releasable(self.shared().wait_for(
+            &self.bootstrap,
+            |session, now, ticket| session.call(now, ticket, new_call),
+            timeout,
+            interrupted,
+        ))
     }
 
     /// Sends calls with a single write, without waiting for their replies. They take effect in this

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::call::{CallId, Caller, SessionId};
-use crate::object::{Context, Object, ObjectEffect, Reply, Step};
+use crate::object::{Context, Object, ObjectEffect, Output, Reply, Step};
 use crate::value::{Arguments, Exception, Value};
 
 pub(crate) type CallResult = Result<Value, Exception>;
@@ -70,6 +70,7 @@ impl<O: Object> ObjectHarness<O> {
         });
         match made {
             Ok(Reply::Value(value)) => Ok(Ok(value)),
+            Ok(Reply::Encoded(bytes)) => Ok(Ok(Value::decode(&bytes).unwrap())),
             Ok(Reply::Parked { until }) => {
                 // A call may park and be answered in the same step.
                 if !self.results.iter().any(|(ended, _)| *ended == call) {
@@ -198,7 +199,7 @@ impl<O: Object> ObjectHarness<O> {
             ObjectEffect::Answer(call, result) => {
                 let was_parked = self.parked.remove(&call).is_some();
                 assert!(was_parked || call == by, "{call:?} is answered and is not parked");
-                self.results.push((call, result));
+                self.results.push((call, result.map(Output::into_value)));
             }
             ObjectEffect::Hold(session) => *self.held.entry(session).or_default() += 1,
             ObjectEffect::Free(session) => {
@@ -214,7 +215,7 @@ impl<O: Object> ObjectHarness<O> {
             ObjectEffect::CancelTimer(timer) => {
                 self.timers.remove(&timer);
             }
-            ObjectEffect::Notify(change) => self.notified.push(change),
+            ObjectEffect::Notify(change) => self.notified.push(change.into_value()),
         }
     }
 

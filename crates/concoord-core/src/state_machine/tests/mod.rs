@@ -1,6 +1,7 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
 mod keyed_calls;
+mod large_results;
 mod lost_steps;
 
 use std::time::Duration;
@@ -438,7 +439,7 @@ fn watch_on_a_class_without_changes_is_refused() {
     let mut harness = Harness::new();
     harness.call(1, 1, &lock("a"), "__concoordwatch__");
     let words = "Lock sends no changes, so it can't be watched";
-    let error = native::outcome_of(Err(crate::value::Exception::builtin("TypeError", words)));
+    let error = native::raised(crate::value::Exception::builtin("TypeError", words));
     assert_eq!(harness.replies(), [(1, 1, error)]);
     assert_eq!(harness.machine.find(&lock("a")), None);
 }

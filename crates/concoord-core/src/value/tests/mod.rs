@@ -107,3 +107,45 @@ fn claimed_length_beyond_input_is_refused_without_allocation() {
     let huge_bytes = [0x5b, 0x00, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     assert!(Value::decode(&huge_bytes).is_err());
 }
+
+#[test]
+fn writer_counts_bytes_beyond_its_limit() {
+    let value = Value::List(samples());
+    let bytes = value.encode().unwrap();
+    let within = |max| {
+        let mut to = Writer::new(SizeLimit::of(max));
+        to.value(&value, 0).unwrap();
+        to.finish()
+    };
+    assert_eq!(within(bytes.len()), Ok(bytes.clone()));
+    for max in 0..bytes.len() {
+        assert_eq!(within(max).unwrap_err().bytes, bytes.len());
+    }
+}
+
+/// Replicas of release 2.0 decode all arguments, and must get the same bytes and errors.
+#[test]
+fn arguments_are_copied_as_if_they_were_decoded() {
+    let deep = (1..VALUE_DEPTH_MAX).fold(Value::None, |value, _| Value::List(vec![value]));
+    let arguments = Arguments { positional: samples(), keyword: vec![("deep".into(), deep)] };
+    let valid = arguments.encode().unwrap();
+    let copied = |bytes: &[u8]| {
+        let mut to = Writer::new(SizeLimit::NONE);
+        to.copy(bytes, 1).unwrap();
+        to.into_bytes()
+    };
+    // Each change of a byte: to other kinds and lengths, longer forms of integers, unsorted sets.
+    for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+        let mut bytes = valid.to_vec();
+        bytes[at] = byte;
+        let decoded = Arguments::decode(&bytes).map(|it| {
+            let all = it.positional.iter().chain(it.keyword.iter().map(|(_, value)| value));
+            all.map(|value| value.encode().unwrap()).collect::<Vec<_>>()
+        });
+        let split = EncodedArguments::split(&bytes).map(|it| {
+            let all = it.positional.iter().chain(it.keyword.iter().map(|(_, value)| value));
+            all.map(|value| copied(value)).collect::<Vec<_>>()
+        });
+        assert_eq!(split, decoded, "byte {at} is {byte}");
+    }
+}

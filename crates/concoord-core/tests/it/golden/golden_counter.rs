@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use concoord_core::error::RestoreError;
 use concoord_core::object::BoundCall;
-use concoord_core::object::{Context, Interface, Method, Object, Reply, Restore};
+use concoord_core::object::{Context, Interface, Method, Object, Output, Reply, Restore};
 use concoord_core::value::{Exception, Value};
 
 /// A counter, which the scripts can read directly.
@@ -32,8 +32,8 @@ impl Object for Counter {
         Ok(Reply::Value(Value::Int(self.0.fetch_add(by, Ordering::Relaxed) + by)))
     }
 
-    fn query(&self, _: &BoundCall<'_>) -> Result<Value, Exception> {
-        Ok(Value::Int(self.0.load(Ordering::Relaxed)))
+    fn query(&self, _: &BoundCall<'_>) -> Result<Output, Exception> {
+        Ok(Value::Int(self.0.load(Ordering::Relaxed)).into())
     }
 }
 

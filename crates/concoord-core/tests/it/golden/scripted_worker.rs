@@ -152,7 +152,7 @@ fn run(mut counter: Counter, call: &HostedCall) -> Outcome {
         let arguments = Arguments::decode(&call.arguments).unwrap();
         match counter.apply(&call.method, &arguments, &mut context).unwrap() {
             Reply::Value(returned) => value = returned,
-            Reply::Parked { .. } => unreachable!("a counter never waits"),
+            Reply::Encoded(_) | Reply::Parked { .. } => unreachable!("a counter returns a number"),
         }
     }
     Outcome::Returned(value.encode().unwrap())

@@ -338,7 +338,7 @@ fn exceptions_and_refusals_reach_the_caller() {
             for outcome in [
                 Outcome::Raised(raised),
                 Outcome::Refused(refusal.clone()),
-                Outcome::Returned(bytes::Bytes::from_static(b"\xff")),
+                Outcome::Returned(Bytes::from_static(b"\xff")),
             ] {
                 let sequence = connection.receive_call().sequence;
                 connection.send(&Answer::Reply { sequence, outcome });
