@@ -6,11 +6,10 @@ use concoord::{Arguments, CallOptions, Guard, Interface, ObjectName, Value};
 use concoord_core::object::{CREATE, is_callable};
 use concoord_core::objects::{group_membership, lock, lockingqueue, map};
 use hyper::http::request::Parts;
-use serde_json::{Value as Json, json};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use crate::json::{self, to_json};
+use crate::json::{self, AsJson};
 use crate::problem::{Problem, ProblemKind};
 use crate::request::{header, parameters};
 use crate::sessions::SessionInUse;
@@ -73,13 +72,13 @@ impl HttpCall {
         })
     }
 
-    /// Makes the call, in the session if there is one.
+    /// Makes the call, in the session if there is one. Returns the text of the reply.
     pub(crate) async fn run(
         mut self,
         token_client: &TokenClient,
         session: Option<SessionInUse>,
         limit: Duration,
-    ) -> Result<Json, Problem> {
+    ) -> Result<String, Problem> {
         let client = session.as_ref().map_or(&token_client.client, SessionInUse::client).clone();
         if self.needs_session && session.is_none() {
             return Err(ProblemKind::SessionRequired.with(
@@ -106,7 +105,7 @@ impl HttpCall {
         if let Some(session) = &session {
             session.check().await?;
         }
-        Ok(json!({ "result": to_json(&result?) }))
+        Ok(format!("{{\"result\":{}}}\n", AsJson(&result?)))
     }
 }
 

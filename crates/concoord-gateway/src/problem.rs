@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
-use concoord::{Error, Refusal};
+use concoord::{Error, Exception, Refusal};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 
-use crate::json::exception_to_json;
+use crate::json::AsJson;
 use crate::reply::{self, HttpReply};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,18 @@ pub(crate) struct Problem {
     pub(crate) kind: ProblemKind,
     detail: String,
     /// The exception that the method raised.
-    exception: Option<Json>,
+    exception: Option<Box<Exception>>,
+}
+
+/// A problem as the client gets it.
+#[derive(Serialize)]
+struct Details<'a> {
+    r#type: String,
+    title: &'a str,
+    status: u16,
+    detail: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exception: Option<AsJson<'a, Exception>>,
 }
 
 impl ProblemKind {
@@ -93,18 +104,16 @@ impl ProblemKind {
 }
 
 impl Problem {
-    pub(crate) fn to_json(&self) -> Json {
+    pub(crate) fn to_json(&self) -> String {
         let (status, name, title) = self.kind.describe();
-        let mut json = json!({
-            "type": format!("urn:concoord:{name}"),
-            "title": title,
-            "status": status,
-            "detail": self.detail,
-        });
-        if let (Some(fields), Some(exception)) = (json.as_object_mut(), &self.exception) {
-            fields.insert("exception".into(), exception.clone());
-        }
-        json
+        let details = Details {
+            r#type: format!("urn:concoord:{name}"),
+            title,
+            status,
+            detail: &self.detail,
+            exception: self.exception.as_deref().map(AsJson),
+        };
+        serde_json::to_string(&details).expect("all keys are texts")
     }
 
     pub(crate) fn to_reply(&self) -> HttpReply {
@@ -122,7 +131,7 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let kind = match &error {
             Error::Raised(exception) => {
-                let exception = Some(exception_to_json(exception));
+                let exception = Some(Box::new(exception.clone()));
                 return Self { exception, ..ProblemKind::Raised.with(error) };
             }
             Error::Refusal(refusal) => ProblemKind::of_refusal(refusal),

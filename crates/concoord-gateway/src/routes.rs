@@ -91,10 +91,10 @@ impl Gateway {
         let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
         let json = match (head.method.as_str(), path.as_slice()) {
             ("POST", ["call", class, method]) => {
-                self.call(head, Some(body), token_client, (class, method)).await?
+                return self.call(head, Some(body), token_client, (class, method)).await;
             }
             ("GET", ["call", class, method]) => {
-                self.call(head, None, token_client, (class, method)).await?
+                return self.call(head, None, token_client, (class, method)).await;
             }
             ("GET", ["watch", class]) => {
                 let [name] = parameters(head, ["name"])?;
@@ -152,7 +152,7 @@ impl Gateway {
         body: Option<Incoming>,
         token_client: &TokenClient,
         class_and_method: (&str, &str),
-    ) -> Result<Json, Problem> {
+    ) -> Result<HttpReply, Problem> {
         let session = match header(head, "Concoord-Session")? {
             Some(id) => Some(self.sessions.find(id, &token_client.token).await?),
             None => None,
@@ -162,7 +162,8 @@ impl Gateway {
             None => None,
         };
         let call = HttpCall::parse(head, body, &token_client.classes().await?, class_and_method)?;
-        call.run(token_client, session, self.config.timeout).await
+        let text = call.run(token_client, session, self.config.timeout).await?;
+        Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
     }
 
     fn faults(&self, token_client: &TokenClient) -> Option<&FaultInjection> {

@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
 use concoord_core::protocol::WATCH;
-use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::json::to_json;
+use crate::json::AsJson;
 use crate::problem::Problem;
 use crate::reply::{self, HttpReply};
 use crate::tokens::TokenClient;
@@ -76,18 +75,18 @@ impl HttpWatch {
                 drop(events_tx.send(events).await);
             }
             let Value::List(steps) = self.call(step.clone()).await? else { continue };
-            for pair in &steps {
+            for pair in steps {
                 let Value::Tuple(pair) = pair else { continue };
-                let [number, Value::List(changes)] = pair.as_slice() else { continue };
-                step = number.clone();
+                let Ok([number, Value::List(changes)]) = <[Value; 2]>::try_from(pair) else {
+                    continue;
+                };
+                step = number;
                 for change in changes {
                     // Most changes are tuples, which are simpler to read as arrays.
-                    let change = if let Value::Tuple(items) = change {
-                        items.iter().map(to_json).collect()
-                    } else {
-                        to_json(change)
-                    };
-                    let data = json!({ "step": to_json(number), "change": change });
+                    let change =
+                        if let Value::Tuple(items) = change { Value::List(items) } else { change };
+                    let data =
+                        format!(r#"{{"step":{},"change":{}}}"#, AsJson(&step), AsJson(&change));
                     events += &format!("event: change\ndata: {data}\n\n");
                 }
             }

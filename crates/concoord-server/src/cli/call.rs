@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Client, Error, Options as ClientOptions};
-use concoord_gateway::json::{arguments, exception_to_json, to_json};
+use concoord_gateway::json::{AsJson, arguments, exception_to_json, to_json};
 use serde_json::json;
 
 use super::cluster_options::ClusterOptions;
@@ -58,7 +58,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
             Err(_) => true,
         };
     } else if let Ok(value) = &outcome {
-        say_json_line(&to_json(value));
+        say_json_line(&AsJson(value));
     }
     outcome.map(drop).map_err(Failure::from)
 }

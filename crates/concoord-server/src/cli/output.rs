@@ -6,6 +6,7 @@
 //! All output is [escaped](crate::escape), except for line breaks and tabs. Tables also escape those
 //! in their cells. Other text that must stay on one line needs [`escape::line`].
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
 use serde_json::Value;
@@ -24,7 +25,7 @@ pub(crate) fn say_json(value: &Value) -> bool {
 }
 
 /// Prints JSON in one line.
-pub(crate) fn say_json_line(value: &Value) -> bool {
+pub(crate) fn say_json_line(value: &impl Display) -> bool {
     say(escape::json(&value.to_string()))
 }
 

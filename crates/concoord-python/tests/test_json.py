@@ -1,0 +1,227 @@
+"""Values on their way between Python and JSON, through a real gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import datetime
+import decimal
+import enum
+import json
+import math
+import random
+import struct
+import subprocess
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pytest
+from dev import CONCOORD, Dev
+from hypothesis import HealthCheck, given, seed, settings
+from hypothesis import strategies as st
+from test_value import HASHABLE, TEXT, VALUES, ZONES
+
+import concoord
+from concoord import aio
+from concoord._concoord import encode
+from concoord.proxy import AtomicReference, Map, Queue
+from concoord.standin import Unreadable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+SEED = 30
+
+
+@dataclasses.dataclass
+class Order:
+    item: Any
+    note: Any = dataclasses.field(compare=False)
+
+
+class Point(NamedTuple):
+    x: Any
+    y: Any
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Level(enum.IntEnum):
+    HIGH = 2
+
+
+ANY_VALUE = st.recursive(
+    VALUES
+    | st.times(timezones=ZONES)
+    | st.sampled_from([Colour.RED, Level.HIGH, math.nan, Decimal("-sNaN12"), -(1 << 13_000)]),
+    lambda inner: (
+        st.builds(Order, inner, inner)
+        | st.builds(Point, inner, inner)
+        | st.builds(KeyError, inner)
+        | st.dictionaries(TEXT | st.sampled_from(["$date", "$map", "$verbatim"]), inner)
+        | st.dictionaries(HASHABLE, inner)
+    ),
+    max_leaves=4,
+)
+
+
+@pytest.fixture(scope="module")
+def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
+    with Dev(tmp_path_factory.mktemp("json")) as dev:
+        yield dev
+
+
+@pytest.fixture(scope="module")
+def session(dev: Dev) -> Iterator[concoord.Session]:
+    with contextlib.closing(concoord.Session(dev.bootstrap)) as session:
+        yield session
+
+
+def check_round_trip(dev: Dev, session: concoord.Session, value: object) -> None:
+    source = AtomicReference(session=session, name="source")
+    source.set(value)
+    # Python parses and writes the JSON, as any client would.
+    with contextlib.closing(dev.send("GET", "call/AtomicReference/get?name=source")) as connection:
+        as_json = json.load(connection.getresponse())["result"]
+    assert dev.ask("POST", "call/AtomicReference/set?name=copy", [as_json]) is None
+    # Equal bytes mean equal types, order and bits, too.
+    assert encode(AtomicReference(session=session, name="copy").get()) == encode(value)
+    swap = "call/AtomicReference/compare_and_set?name=source"
+    assert dev.ask("POST", swap, [as_json, None]) is True
+
+
+@pytest.mark.timeout(300)
+@seed(SEED)
+@settings(max_examples=60, database=None, suppress_health_check=[HealthCheck.too_slow])
+@given(values=st.lists(ANY_VALUE, min_size=3, max_size=6))
+def test_any_value_survives_json(dev: Dev, session: concoord.Session, values: list) -> None:
+    check_round_trip(dev, session, values)
+
+
+def floats() -> list[float]:
+    numbers = random.Random(SEED)
+    patterns = struct.unpack("1000d", numbers.randbytes(8000))
+    computed = [numbers.random() * 10 ** numbers.randint(-3, 9) for _ in range(1000)]
+    return [0.9999999999999999, 5e-324, -0.0, 1e22, *filter(math.isfinite, patterns), *computed]
+
+
+def test_floats_and_deep_values_survive_json(dev: Dev, session: concoord.Session) -> None:
+    check_round_trip(dev, session, floats())
+    deep: object = 1
+    for _ in range(88):
+        deep = {"$a": deep}
+    check_round_trip(dev, session, deep)
+
+
+def test_command_line_converts_values_as_the_gateway_does(
+    dev: Dev, session: concoord.Session
+) -> None:
+    def call(*words: str) -> subprocess.CompletedProcess[str]:
+        command = [*CONCOORD, "call", *words, "--class", "AtomicReference", "-b", dev.bootstrap]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert call("set", json.dumps([[floats(), {"$time": "10:00Z"}]])).returncode == 0
+    ten = datetime.time(10, tzinfo=datetime.timezone.utc)
+    assert encode(AtomicReference(session=session).get()) == encode([floats(), ten])
+    assert json.loads(call("get").stdout) == [floats(), {"$time": "10:00:00+00:00"}]
+    assert 'write it as "2026-01-31"' in call("set", '[{"$date": "31.01.2026"}]').stderr
+
+
+def at(*parts: int, hours: float | None = None) -> datetime.datetime:
+    zone = None if hours is None else datetime.timezone(datetime.timedelta(hours=hours))
+    return datetime.datetime(2026, 1, 31, *parts, tzinfo=zone)
+
+
+SPELLINGS = [
+    ({"$datetime": "2026-01-31T10:00:00.000Z"}, at(10, hours=0)),
+    ({"$datetime": "2026-01-31t10:00-00:00"}, at(10, hours=0)),
+    ({"$datetime": "2026-01-31 10:00:01,5+0530"}, at(10, 0, 1, 500_000, hours=5.5)),
+    ({"$datetime": "20260131T100000.123456789-03"}, at(10, 0, 0, 123_456, hours=-3)),
+    ({"$datetime": "2026-01-31"}, at()),
+    ({"$date": "20240229"}, datetime.date(2024, 2, 29)),
+    ({"$time": "10:30"}, datetime.time(10, 30)),
+    ({"$timedelta": [0, 90_000, -1]}, datetime.timedelta(0, 90_000, -1)),
+    ({"$decimal": "+01.50e0"}, Decimal("1.50")),
+    ({"$frozenset": [2, 1, 2, 1.0]}, frozenset([1, 2])),
+    ({"$tuple": [{"$date": "20260131"}]}, (datetime.date(2026, 1, 31),)),
+]
+
+
+@pytest.mark.parametrize(("spelling", "value"), SPELLINGS)
+def test_any_spelling_of_a_value_is_the_same_key(
+    dev: Dev, session: concoord.Session, spelling: object, value: object
+) -> None:
+    values = Map(session=session, name="spellings")
+    values.clear()
+    assert dev.ask("POST", "call/Map/put?name=spellings", [spelling, spelling]) is None
+    assert values.compare_and_set(value, value, "found")
+
+
+def test_decimals_are_checked_and_written_as_in_python(dev: Dev) -> None:
+    numbers = random.Random(SEED)
+    parts = [*"0001579..eE+-_ ,", "000", "inf", "Infinity", "NaN", "s", "9" * 18]
+    texts = {"".join(numbers.choices(parts, k=numbers.randint(0, 6))) for _ in range(5000)}
+    valid = {}
+    for text in sorted(texts):
+        with contextlib.suppress(decimal.InvalidOperation):
+            valid[text] = {"$decimal": str(Decimal(text))}
+    echo = "call/Map/get?name=empty"
+    assert len(valid) > 200
+    assert dev.ask("POST", echo, [0, [{"$decimal": text} for text in valid]]) == [*valid.values()]
+    for text in numbers.sample(sorted(texts - valid.keys()), 150):
+        assert dev.ask("POST", echo, [0, {"$decimal": text}]) == "400 bad-request", text
+
+
+INVALID = [
+    {"$date": "31.01.2026"},
+    {"$date": "2026-02-29"},
+    {"$date": "0000-01-01"},
+    {"$datetime": "2026-01-31T25:00:00"},
+    {"$datetime": "2026-01-31T10:00:00+24:00"},
+    {"$time": "10:00:60"},
+    {"$time": "10:00 pm"},
+    {"$decimal": "1,50"},
+    {"$timedelta": [10**9, 0, 0]},
+    {"$set": [[1]]},
+    {"$map": [[{"$tuple": [{}]}, 1]]},
+]
+
+
+@pytest.mark.parametrize("invalid", INVALID, ids=json.dumps)
+def test_invalid_value_is_refused_and_harmless_if_it_is_stored(
+    dev: Dev, session: concoord.Session, invalid: object
+) -> None:
+    queue = Queue(session=session)
+    assert dev.ask("POST", "call/Queue/put", [{"when": invalid}]) == "400 bad-request"
+    assert queue.empty()
+    dev.ask("POST", "call/Queue/put", [{"id": 1, "when": {"$verbatim": invalid}}])
+    queue.put("later")
+    item = queue.get()
+    assert (item["id"], type(item["when"])) == (1, Unreadable)
+    assert queue.get() == "later"
+    queue.put(item)
+    assert dev.ask("POST", "call/Queue/get") == {"id": 1, "when": invalid}
+
+
+def test_map_with_an_invalid_key_can_be_read_and_repaired(
+    dev: Dev, session: concoord.Session
+) -> None:
+    invalid, odd = {"$date": "31.01.2026"}, {"$time": "10:00"}
+    for key in (invalid, odd):
+        dev.ask("POST", "call/Map/put?name=old", [{"$verbatim": key}, 1])
+    values = Map(session=session, name="old")
+    key, _ = dict(values.items())
+    assert key.kind == "date"
+    assert "31.01.2026" in repr(key)
+
+    async def keys() -> list[object]:
+        async with aio.Map(dev.bootstrap, name="old") as again:
+            return await again.keys()
+
+    assert asyncio.run(keys()) == [key, datetime.time(10)]
+    assert values.remove(key) == 1
+    assert dev.ask("POST", "call/Map/remove?name=old", [{"$verbatim": odd}]) == 1
+    assert len(values) == 0
