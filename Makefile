@@ -17,7 +17,7 @@ help:
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
 	@echo 'make compare-durable            the same, with all data on disk'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
-	@echo 'make compare-revisions BASE=v1  this checkout and another revision, in alternating rounds'
+	@echo 'make compare-revisions BASE=REV this checkout and another revision, in alternating rounds'
 	@echo 'make clean                      delete the build and the virtual environment'
 
 demo:
