@@ -13,14 +13,12 @@ import math
 import random
 import struct
 import subprocess
+import uuid
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
 from dev import CONCOORD, Dev
-from hypothesis import HealthCheck, given, seed, settings
-from hypothesis import strategies as st
-from test_value import HASHABLE, TEXT, VALUES, ZONES
 
 import concoord
 from concoord import aio
@@ -53,19 +51,60 @@ class Level(enum.IntEnum):
     HIGH = 2
 
 
-ANY_VALUE = st.recursive(
-    VALUES
-    | st.times(timezones=ZONES)
-    | st.sampled_from([Colour.RED, Level.HIGH, math.nan, Decimal("-sNaN12"), -(1 << 13_000)]),
-    lambda inner: (
-        st.builds(Order, inner, inner)
-        | st.builds(Point, inner, inner)
-        | st.builds(KeyError, inner)
-        | st.dictionaries(TEXT | st.sampled_from(["$date", "$map", "$verbatim"]), inner)
-        | st.dictionaries(HASHABLE, inner)
-    ),
-    max_leaves=4,
-)
+class Values(random.Random):
+    """Generates values of all kinds from a seed."""
+
+    def any(self, depth: int) -> object:
+        if not depth:
+            return self.key(1)
+        one, other = self.any(depth - 1), self.any(depth - 1)
+        items = [one, other][: self.randint(0, 2)]
+        kinds = [
+            lambda: items,
+            lambda: tuple(items),
+            lambda: {self.key(depth) for _ in range(self.randint(0, 4))},
+            lambda: {self.key(depth): item for item in items},
+            lambda: {self.choice(["$date", "$map", "$verbatim", "a"]): item for item in items},
+            lambda: Order(one, other),
+            lambda: Point(one, other),
+            lambda: KeyError(*items),
+        ]
+        return self.choice(kinds)()
+
+    def key(self, depth: int) -> object:
+        if depth and self.random() < 0.3:
+            kind = self.choice([tuple, frozenset])
+            return kind(self.key(depth - 1) for _ in range(self.randint(0, 3)))
+        moment = self.moment()
+        kinds = [
+            lambda: self.choice([None, True, False, Colour.RED, Level.HIGH]),
+            lambda: self.signed(self.choice([1, 53, 63, 64, 65, 200])),
+            self.float,
+            lambda: complex(self.float(), self.float()),
+            lambda: "".join(self.choices('a$"\\\0\n,:[{\x7fé\u2028😀', k=self.randint(0, 5))),
+            lambda: self.randbytes(self.randint(0, 5)),
+            lambda: self.choice([moment, moment.date(), moment.timetz()]),
+            lambda: datetime.timedelta(microseconds=self.signed(self.choice([10, 40, 66]))),
+            lambda: Decimal(f"{self.signed(self.choice([1, 10, 100]))}e{self.signed(4)}"),
+            lambda: Decimal(self.choice(["-0", "Infinity", "-NaN12"])),
+            lambda: uuid.UUID(bytes=self.randbytes(16)),
+        ]
+        return self.choice(kinds)()
+
+    def signed(self, bits: int) -> int:
+        return self.choice([1, -1]) * self.getrandbits(bits)
+
+    def float(self) -> float:
+        (number,) = struct.unpack("d", self.randbytes(8))
+        # JSON has only one NaN.
+        number = math.nan if math.isnan(number) else number
+        return self.choice([number, number, self.random(), 2.0, -0.0, math.nan, -math.inf])
+
+    def moment(self) -> datetime.datetime:
+        offset = datetime.timedelta(seconds=self.choice([0, 900, 1]) * self.signed(6))
+        first = datetime.datetime(1, 1, 2, tzinfo=self.choice([None, datetime.timezone(offset)]))
+        fraction = self.choice([0, 1000, self.randrange(10**6)])
+        return first + datetime.timedelta(0, self.getrandbits(38), fraction)
 
 
 @pytest.fixture(scope="module")
@@ -93,12 +132,10 @@ def check_round_trip(dev: Dev, session: concoord.Session, value: object) -> None
     assert dev.ask("POST", swap, [as_json, None]) is True
 
 
-@pytest.mark.timeout(300)
-@seed(SEED)
-@settings(max_examples=60, database=None, suppress_health_check=[HealthCheck.too_slow])
-@given(values=st.lists(ANY_VALUE, min_size=3, max_size=6))
-def test_any_value_survives_json(dev: Dev, session: concoord.Session, values: list) -> None:
-    check_round_trip(dev, session, values)
+@pytest.mark.parametrize("seed", range(10))
+def test_any_value_survives_json(dev: Dev, session: concoord.Session, seed: int) -> None:
+    values = Values(seed)
+    check_round_trip(dev, session, [values.any(values.randint(0, 4)) for _ in range(200)])
 
 
 def floats() -> list[float]:
@@ -108,8 +145,8 @@ def floats() -> list[float]:
     return [0.9999999999999999, 5e-324, -0.0, 1e22, *filter(math.isfinite, patterns), *computed]
 
 
-def test_floats_and_deep_values_survive_json(dev: Dev, session: concoord.Session) -> None:
-    check_round_trip(dev, session, floats())
+def test_floats_and_extreme_values_survive_json(dev: Dev, session: concoord.Session) -> None:
+    check_round_trip(dev, session, [*floats(), 1 << 20_000, -(1 << 20_000), Decimal("sNaN")])
     deep: object = 1
     for _ in range(88):
         deep = {"$a": deep}

@@ -224,8 +224,10 @@ for call in (
 def test_large_arguments_are_refused_at_once(capped: Capped, kind: str) -> None:
     done = run_capped(sys.executable, "-c", CLIENT, capped.bootstrap, kind)
     assert done.returncode == 0, done.stderr
-    sys.stdout.write(f"\n{kind} as an argument: processor {done.stdout.split()} s")
-    assert [float(seconds) < 1 for seconds in done.stdout.split()] == [True] * 3
+    seconds = [float(each) for each in done.stdout.split()]
+    assert len(seconds) == 3
+    sys.stdout.write(f"\n{kind} as an argument: processor {max(seconds):.2f} s")
+    assert max(seconds) < 1
 
 
 def test_allowed_values_take_little_memory(capped: Capped) -> None:

@@ -92,7 +92,7 @@ impl Output {
     fn write(&self, to: &mut Writer) {
         match self {
             Self::Value(value) => {
-                to.value(value, 1).expect("the value is flat, or could be stored")
+                to.value(value, 1).expect("the value is flat, or could be stored");
             }
             Self::Encoded(bytes) => to.encoded(bytes),
         }
