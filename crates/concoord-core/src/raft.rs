@@ -6,7 +6,7 @@
 //! 1. Input comes from the replica: peer messages (`Consensus::receive`), ticks, proposals,
 //!    reads, and the confirmation that data is persisted (`Consensus::persisted`).
 //! 2. After each batch of input the replica calls `Consensus::next_output` until it returns `None`.
-//! 3. The replica processes each `Output` completely before it requests the next one: it starts
+//! 3. The replica processes each `RaftOutput` completely before it requests the next one: it starts
 //!    to persist the records, sends the messages, applies the committed entries, and runs the
 //!    confirmed reads.
 //!
@@ -145,7 +145,7 @@ impl Committed {
 
 /// The output of the library, in the order in which it must be processed.
 #[derive(Default)]
-pub(crate) struct Output {
+pub(crate) struct RaftOutput {
     /// Data to persist. [`Consensus::persisted`] confirms it.
     pub(crate) persist: Option<Persist>,
     pub(crate) messages: Vec<Envelope>,
@@ -470,8 +470,8 @@ impl Consensus {
         }
     }
 
-    /// Requests a read index for the reads that start now. [`Output::reads`] returns it with the
-    /// number that this function returns. The answer may be lost.
+    /// Requests a read index for the reads that start now. [`RaftOutput::reads`] returns it with
+    /// the number that this function returns. The answer may be lost.
     pub(crate) fn read(&mut self) -> u64 {
         self.reads += 1;
         // The context must be unique among all replicas: the leader matches answers to requests by
@@ -487,7 +487,7 @@ impl Consensus {
 
     /// Returns the next output, or `None` if there is none. The caller must process it completely
     /// before the next call.
-    pub(crate) fn next_output(&mut self) -> Option<Output> {
+    pub(crate) fn next_output(&mut self) -> Option<RaftOutput> {
         let output = self.take_output();
         if output.is_some() || !self.do_followers_wait {
             return output;
@@ -498,19 +498,19 @@ impl Consensus {
         self.take_output()
     }
 
-    fn take_output(&mut self) -> Option<Output> {
+    fn take_output(&mut self) -> Option<RaftOutput> {
         let released = self.persistence.as_mut().map(Persistence::release).unwrap_or_default();
         if self.is_going_solo() || released.is_empty() && !self.node.has_ready() {
             return None;
         }
-        let mut output = Output { messages: released, ..Output::default() };
+        let mut output = RaftOutput { messages: released, ..RaftOutput::default() };
         if self.node.has_ready() {
             self.take_ready(&mut output);
         }
         Some(output)
     }
 
-    fn take_ready(&mut self, output: &mut Output) {
+    fn take_ready(&mut self, output: &mut RaftOutput) {
         // Compact the log before the next committed entries are returned. The replica may take a
         // snapshot at each of these, and needs their terms for it. So they stay in the log until
         // they are applied.

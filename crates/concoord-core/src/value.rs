@@ -11,7 +11,7 @@
 
 mod encoded;
 mod instance;
-mod writer;
+mod value_writer;
 
 use bytes::Bytes;
 use minicbor::Decoder;
@@ -21,7 +21,7 @@ use num_bigint::{BigInt, Sign};
 pub(crate) use self::encoded::EncodedArguments;
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
-pub use self::writer::{Collection, SizeLimit, TooLarge, Writer};
+pub use self::value_writer::{Collection, SizeLimit, TooLarge, ValueWriter};
 use crate::limits::VALUE_DEPTH_MAX;
 
 /// A value of an argument or result: one of Python's types, or an instance of a user-defined data
@@ -133,7 +133,7 @@ impl Exception {
 }
 
 impl Exception {
-    fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+    fn write(&self, to: &mut ValueWriter, depth: usize) -> Result<(), ValueError> {
         to.begin_exception(&self.module, &self.name);
         write_items(Collection::List, &self.args, to, depth)?;
         to.str(&self.traceback);
@@ -219,7 +219,7 @@ impl Value {
     /// # Errors
     /// [`ValueError::TooDeep`].
     pub fn encode(&self) -> Result<Bytes, ValueError> {
-        let mut to = Writer::new(SizeLimit::NONE);
+        let mut to = ValueWriter::new(SizeLimit::NONE);
         self.write(&mut to, 0)?;
         Ok(to.into_bytes())
     }
@@ -264,7 +264,7 @@ impl Value {
         }
     }
 
-    fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+    fn write(&self, to: &mut ValueWriter, depth: usize) -> Result<(), ValueError> {
         if depth > VALUE_DEPTH_MAX {
             return Err(ValueError::TooDeep);
         }
@@ -411,7 +411,7 @@ impl Arguments {
     /// # Errors
     /// [`ValueError::TooDeep`].
     pub fn encode(&self) -> Result<Bytes, ValueError> {
-        let mut to = Writer::new(SizeLimit::NONE);
+        let mut to = ValueWriter::new(SizeLimit::NONE);
         to.arguments(self)?;
         Ok(to.into_bytes())
     }
@@ -495,7 +495,7 @@ fn vec_write<T>(result: Result<T, minicbor::encode::Error<std::convert::Infallib
 
 /// Writes an int that does not fit into an `i64`: as a CBOR integer if possible, or else as a
 /// bignum. So each int has one encoding.
-fn write_big_int(value: &BigInt, to: &mut Writer) {
+fn write_big_int(value: &BigInt, to: &mut ValueWriter) {
     let plain = i128::try_from(value).ok().and_then(|int| minicbor::data::Int::try_from(int).ok());
     if let Some(int) = plain {
         vec_write(to.0.int(int));
@@ -512,7 +512,7 @@ fn write_big_int(value: &BigInt, to: &mut Writer) {
 fn write_items(
     kind: Collection,
     items: &[Value],
-    to: &mut Writer,
+    to: &mut ValueWriter,
     depth: usize,
 ) -> Result<(), ValueError> {
     to.collection((kind, items.len()), items, |to, item| item.write(to, depth + 1))

@@ -5,7 +5,7 @@ use concoord_core::call::{Outcome, Refusal};
 use concoord_core::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_core::object::Interface;
 use concoord_core::protocol::Status;
-use concoord_core::value::{SizeLimit, ValueError, Writer};
+use concoord_core::value::{SizeLimit, ValueError, ValueWriter};
 
 use crate::session::Reply;
 use crate::{Arguments, Error, Value};
@@ -17,7 +17,7 @@ pub(crate) fn encode(
     class: Option<&str>,
 ) -> Result<Bytes, Error> {
     check_method(method, class)?;
-    let mut to = Writer::new(SizeLimit::of(ARGUMENT_BYTES_MAX));
+    let mut to = ValueWriter::new(SizeLimit::of(ARGUMENT_BYTES_MAX));
     to.arguments(arguments).map_err(Error::Encode)?;
     to.finish().map_err(|error| Error::TooLarge { bytes: error.bytes, max: ARGUMENT_BYTES_MAX })
 }

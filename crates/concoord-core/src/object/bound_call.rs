@@ -5,7 +5,9 @@ use std::cell::OnceCell;
 use num_bigint::BigInt;
 
 use crate::object::{Interface, Method};
-use crate::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, Writer};
+use crate::value::{
+    Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
+};
 
 /// A method with its arguments. The accessors return the value of the parameter at a position (from
 /// 0), or `None` if the call uses its default.
@@ -26,7 +28,7 @@ pub(crate) enum Argument<'a> {
 
 impl Argument<'_> {
     /// Writes the argument as a value that is inside of `depth` others.
-    pub(crate) fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+    pub(crate) fn write(&self, to: &mut ValueWriter, depth: usize) -> Result<(), ValueError> {
         match self {
             Self::Decoded(value) => to.value(value, depth),
             Self::Encoded(bytes, _) => to.copy(bytes, depth),

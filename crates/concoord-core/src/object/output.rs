@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::value::{Collection, Exception, SizeLimit, TooLarge, Value, ValueError, Writer};
+use crate::value::{Collection, Exception, SizeLimit, TooLarge, Value, ValueError, ValueWriter};
 
 /// A result or a change. Stored values stay encoded in it, since decoded they may take 32 times the
 /// memory.
@@ -17,7 +17,7 @@ pub enum Output {
 impl Output {
     /// Creates a tuple of stored and flat values.
     pub(crate) fn tuple<const N: usize>(items: [Self; N]) -> Self {
-        let mut to = Writer::new(SizeLimit::NONE);
+        let mut to = ValueWriter::new(SizeLimit::NONE);
         to.begin(Collection::Tuple, N);
         for item in &items {
             item.write(&mut to);
@@ -34,7 +34,7 @@ impl Output {
         items: impl Iterator<Item = Self>,
         limit: SizeLimit,
     ) -> Result<Self, Exception> {
-        let mut to = Writer::new(limit);
+        let mut to = ValueWriter::new(limit);
         let mut count = 0;
         for item in items {
             to.check(1)?;
@@ -54,7 +54,7 @@ impl Output {
         items: impl Iterator<Item = String>,
         limit: SizeLimit,
     ) -> Result<Self, Exception> {
-        let mut to = Writer::new(limit);
+        let mut to = ValueWriter::new(limit);
         to.encoded(&[open]);
         for (index, item) in items.enumerate() {
             to.encoded(if index == 0 { b"" } else { b", " });
@@ -89,7 +89,7 @@ impl Output {
         }
     }
 
-    fn write(&self, to: &mut Writer) {
+    fn write(&self, to: &mut ValueWriter) {
         match self {
             Self::Value(value) => {
                 to.value(value, 1).expect("the value is flat, or could be stored");

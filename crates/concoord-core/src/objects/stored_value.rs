@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::order;
 use crate::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
 use crate::object::{BoundCall, Output};
-use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, Writer};
+use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, ValueWriter};
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
 /// as well: 1 differs from 1.0.
@@ -36,9 +36,9 @@ impl StoredValue {
     }
 
     fn written(
-        write: impl FnOnce(&mut Writer, usize) -> Result<(), ValueError>,
+        write: impl FnOnce(&mut ValueWriter, usize) -> Result<(), ValueError>,
     ) -> Result<Self, Exception> {
-        let mut to = Writer::new(SizeLimit::of(STORED_BYTES_MAX));
+        let mut to = ValueWriter::new(SizeLimit::of(STORED_BYTES_MAX));
         // Leave some levels, so that the object can return the value within others.
         write(&mut to, VALUE_DEPTH_MAX - STORED_DEPTH_MAX).map_err(|_| {
             let words = format!("a stored value may nest at most {STORED_DEPTH_MAX} levels deep");

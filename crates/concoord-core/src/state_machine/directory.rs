@@ -19,7 +19,7 @@ use crate::protocol::{
     DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
 };
 use crate::value::{
-    Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, Writer,
+    Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
 use crate::version::Version;
 
@@ -465,7 +465,7 @@ fn text(value: Option<&Value>) -> &str {
 /// Returns `(method, args, kwargs)`.
 fn call_as_change(call: &Call) -> Result<Output, ValueError> {
     let EncodedArguments { positional, keyword } = EncodedArguments::split(&call.arguments)?;
-    let mut to = Writer::new(SizeLimit::NONE);
+    let mut to = ValueWriter::new(SizeLimit::NONE);
     to.begin(Collection::Tuple, 3);
     to.str(&call.method);
     to.begin(Collection::Tuple, positional.len());
@@ -480,7 +480,7 @@ fn call_as_change(call: &Call) -> Result<Output, ValueError> {
 
 /// Returns a list of steps, each with its changes.
 fn list_of_changes(steps: &[(u64, Vec<Bytes>)]) -> Result<Output, ValueError> {
-    let mut to = Writer::new(SizeLimit::NONE);
+    let mut to = ValueWriter::new(SizeLimit::NONE);
     to.begin(Collection::List, steps.len());
     for (step, changes) in steps {
         to.begin(Collection::Tuple, 2);

@@ -6,7 +6,7 @@
 use minicbor::Decoder;
 use minicbor::data::Type;
 
-use super::{Collection, SizeLimit, Value, ValueError, Writer, check_length, length, tag};
+use super::{Collection, SizeLimit, Value, ValueError, ValueWriter, check_length, length, tag};
 use crate::limits::VALUE_DEPTH_MAX;
 
 /// The arguments of a call, each as valid bytes for [`Value::decode`].
@@ -43,11 +43,11 @@ impl<'a> EncodedArguments<'a> {
 
 fn argument<'a>(from: &mut Decoder<'a>) -> Result<&'a [u8], ValueError> {
     let start = from.position();
-    copy(from, &mut Writer::new(SizeLimit::of(0)), 1)?;
+    copy(from, &mut ValueWriter::new(SizeLimit::of(0)), 1)?;
     Ok(from.input().get(start..from.position()).expect("the decoder has read these bytes"))
 }
 
-impl Writer {
+impl ValueWriter {
     /// Writes an encoded value that is inside of `depth` others. This has the same effect as to
     /// decode and write it: integers get their shortest form, and sets are sorted.
     ///
@@ -58,7 +58,7 @@ impl Writer {
     }
 }
 
-fn copy(from: &mut Decoder<'_>, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+fn copy(from: &mut Decoder<'_>, to: &mut ValueWriter, depth: usize) -> Result<(), ValueError> {
     if depth > VALUE_DEPTH_MAX {
         return Err(ValueError::TooDeep);
     }

@@ -6,7 +6,7 @@
 
 use minicbor::Decoder;
 
-use super::{Value, ValueError, Writer, check_length, length};
+use super::{Value, ValueError, ValueWriter, check_length, length};
 
 /// An instance of a user-defined class.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,7 +67,7 @@ impl Instance {
         Value::Tuple(self.values().cloned().collect())
     }
 
-    pub(super) fn write(&self, to: &mut Writer, depth: usize) -> Result<(), ValueError> {
+    pub(super) fn write(&self, to: &mut ValueWriter, depth: usize) -> Result<(), ValueError> {
         to.begin_instance((self.kind, self.hashable, self.ordered), &self.module, &self.name);
         write_named(&self.fields, to, depth)?;
         write_named(&self.uncompared, to, depth)
@@ -91,7 +91,7 @@ impl Instance {
 /// Writes named values as a map, in order.
 pub(super) fn write_named(
     named: &[(String, Value)],
-    to: &mut Writer,
+    to: &mut ValueWriter,
     depth: usize,
 ) -> Result<(), ValueError> {
     to.begin_map(named.len());

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use concoord_core::limits::VALUE_DEPTH_MAX;
-use concoord_core::value::{Collection, SizeLimit, Value, Writer};
+use concoord_core::value::{Collection, SizeLimit, Value, ValueWriter};
 use num_bigint::BigInt;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
@@ -36,7 +36,7 @@ pub(super) enum SetOrder {
 }
 
 pub(super) struct Encoder<'py> {
-    pub(super) to: Writer,
+    pub(super) to: ValueWriter,
     set_order: SetOrder,
     /// The positions of large objects, by their address and depth. The reference to an object keeps
     /// others from getting its address.
@@ -45,7 +45,7 @@ pub(super) struct Encoder<'py> {
 
 impl<'py> Encoder<'py> {
     pub(super) fn new(limit: SizeLimit, set_order: SetOrder) -> Self {
-        Self { to: Writer::new(limit), set_order, remembered: BTreeMap::new() }
+        Self { to: ValueWriter::new(limit), set_order, remembered: BTreeMap::new() }
     }
 
     /// Returns the bytes that `write` writes.

@@ -113,7 +113,7 @@ fn writer_counts_bytes_beyond_its_limit() {
     let value = Value::List(samples());
     let bytes = value.encode().unwrap();
     let within = |max| {
-        let mut to = Writer::new(SizeLimit::of(max));
+        let mut to = ValueWriter::new(SizeLimit::of(max));
         to.value(&value, 0).unwrap();
         to.finish()
     };
@@ -130,7 +130,7 @@ fn arguments_are_copied_as_if_they_were_decoded() {
     let arguments = Arguments { positional: samples(), keyword: vec![("deep".into(), deep)] };
     let valid = arguments.encode().unwrap();
     let copied = |bytes: &[u8]| {
-        let mut to = Writer::new(SizeLimit::NONE);
+        let mut to = ValueWriter::new(SizeLimit::NONE);
         to.copy(bytes, 1).unwrap();
         to.into_bytes()
     };

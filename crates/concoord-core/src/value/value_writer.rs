@@ -1,7 +1,7 @@
 //! Encodes a value part by part, and limits the memory that it takes.
 //!
-//! A [`Writer`] stores bytes only up to its limit. Beyond it, it merely counts them. So a value of
-//! any size is refused without being built.
+//! A [`ValueWriter`] stores bytes only up to its limit. Beyond it, it merely counts them. So a
+//! value of any size is refused without being built.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::{Arguments, InstanceKind, Value, ValueError, tag, vec_write, write_it
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SizeLimit {
     bytes_max: usize,
-    /// The size beyond which [`Writer::check`] ends the work.
+    /// The size beyond which [`ValueWriter::check`] ends the work.
     counted_max: usize,
 }
 
@@ -75,9 +75,9 @@ pub enum Collection {
 
 /// Encodes a value part by part. The caller writes as many parts as it has announced.
 #[derive(Debug)]
-pub struct Writer(pub(super) Encoder<Buffer>);
+pub struct ValueWriter(pub(super) Encoder<Buffer>);
 
-/// The bytes of a [`Writer`].
+/// The bytes of a [`ValueWriter`].
 #[derive(Debug)]
 pub(super) struct Buffer {
     /// All bytes that were written, unless they exceed the limit.
@@ -86,7 +86,7 @@ pub(super) struct Buffer {
     limit: SizeLimit,
 }
 
-impl Writer {
+impl ValueWriter {
     /// Creates an empty writer.
     #[must_use]
     pub fn new(limit: SizeLimit) -> Self {
@@ -164,7 +164,7 @@ impl Writer {
         vec_write(self.0.str_len(length as u64));
     }
 
-    /// Begins a collection. Its items follow; those of a set need [`Writer::sort`].
+    /// Begins a collection. Its items follow; those of a set need [`ValueWriter::sort`].
     pub fn begin(&mut self, kind: Collection, count: usize) {
         match kind {
             Collection::List => {}
@@ -236,7 +236,7 @@ impl Writer {
         }
     }
 
-    /// Adds the position of the next element of a set to `starts`, for [`Writer::sort`].
+    /// Adds the position of the next element of a set to `starts`, for [`ValueWriter::sort`].
     pub fn begin_element(&self, starts: &mut Vec<usize>) {
         if self.0.writer().is_complete() {
             starts.push(self.size());
