@@ -30,7 +30,7 @@ VALUES = [SEAT, TICKET, Person(name="Bob"), Place(1, 2), Category.CHEAP, State.F
           Extras.MEAL, Extras.MEAL | Extras.WINDOW, {SEAT: [TICKET]}, {Category.DEAR}]  # fmt: skip
 
 
-@pytest.mark.parametrize("value", VALUES, ids=repr)
+@pytest.mark.parametrize("value", VALUES)
 def test_value_keeps_its_class_if_that_is_imported(value: object) -> None:
     back = decode(encode(value))
     assert back == value

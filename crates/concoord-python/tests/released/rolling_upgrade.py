@@ -193,6 +193,7 @@ def test_planted_divergence_is_found(cluster, fault):
     (site := cluster.folder / "site").mkdir()
     (site / "sitecustomize.py").write_text(PLANTED_FAULTS[fault])
     cluster.environment["PYTHONPATH"] = str(site)
-    with pytest.raises(AssertionError, match="diverged"), cluster.load("forward"):
+    # A diverged replica closes its connections, so its backup may fail before the comparison.
+    with pytest.raises(AssertionError, match=r"diverged|broke"), cluster.load("forward"):
         cluster.replace(0, "new")
-    assert "objects diverged" in cluster.log(0)
+    cluster.until(lambda: "objects diverged" in cluster.log(0))
