@@ -190,10 +190,29 @@ def test_members_of_enums_keep_their_names(upgrade) -> None:
     assert upgrade(enums("A B"), "Plain.B", enums("N"), migration=migration) == "<Plain.N: 1>"
 
 
+def test_keys_that_would_become_equal_are_refused(upgrade) -> None:
+    old = "class Kind(enum.Enum): A = 1; B = 2"
+    assert "now equal <Kind.A: 1>" in upgrade(
+        old, "{Kind.A: 10, Kind.B: 20}", old.replace("2", "1")
+    )
+    assert upgrade(old, "{Kind.B: 20, 0: 0}", old.replace("2", "1")) == "{<Kind.A: 1>: 20, 0: 0}"
+    old = "@dataclass(frozen=True)\nclass Key: a: int; b: int"
+    new = f"{old} = field(compare=False)"
+    assert "now equal (0, Key(a=1" in upgrade(old, "{(0, Key(1, 1)), (0, Key(1, 2))}", new)
+
+
+@pytest.mark.parametrize("base", ["Exception", "list"])
+def test_renamed_field_of_a_dataclass_with_a_built_in_base_is_refused(upgrade, base: str) -> None:
+    old, new = (f"@dataclass\nclass Item({base}): {name}: int = 0" for name in "ab")
+    assert "of Item have the field 'a'" in upgrade(old, "Item(5)", new)
+
+
 def test_plain_class_can_become_a_record_with_slots(upgrade) -> None:
     old = "class Item:\n    def __init__(self, **values): vars(self).update(values)"
     new = ITEM.format("frozen=True, slots=True", "price")
     assert upgrade(old, "Item(price=3, name='tea')", new) == "Item(name='tea', price=3)"
+    renamed = "@dataclass\nclass Item: cents: int = 0"
+    assert "of Item have the field 'price'" in upgrade(old, "[Item(price=3), Item()]", renamed)
     assert "of Item have the attribute 'note'" in upgrade(old, "Item(name=1, price=2, note=3)", new)
 
 
@@ -228,6 +247,13 @@ def test_random_defaults_differ_between_records_but_not_between_replicas(upgrade
     ids = upgrade(*arguments)
     assert len(set(ids)) == 4
     assert upgrade(*arguments) == ids
+
+
+def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
+    old = "@dataclass(eq=False)\nclass Item: n: int"
+    new = f"{old}; id: Any = field(default_factory=uuid.uuid4)"
+    assert "the default of Item.id is random" in upgrade(old, "{Item(1), Item(2)}", new)
+    assert upgrade(old, "{Item(1), Item(2)}", f"{old}; id: int = 0", "len(self.data)") == 2
 
 
 def test_upgrade_and_restore_match_fields_by_name(cluster, tmp_path: Path) -> None:

@@ -94,9 +94,8 @@ def test_dates_have_their_real_classes(tmp_path: Path) -> None:
         assert worker.call("run") == (True, False, "Day(2023, 11, 14)")
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_method_imports_modules_that_have_no_bytecode(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: int
+def test_method_imports_modules_that_have_no_bytecode_from_version_2_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(tmp_path / "cache"))
     monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
@@ -104,7 +103,9 @@ def test_method_imports_modules_that_have_no_bytecode(
     body = "return datetime.datetime.strptime(x, '%Y-%m-%d'), 'a'.encode('cp1252')"
     (tmp_path / "hosted.py").write_text(f"{header}\nclass Hosted(Base):\n def run(self, x): {body}")
     with WorkerProcess("hosted.Hosted", folder=tmp_path) as worker:
-        worker.version = version
+        worker.version = 1
+        assert isinstance(worker.call("run", "2027-01-31").error, NonDeterministicError)
+        worker.version = 2
         assert worker.call("run", "2027-01-31") == (datetime.datetime(2027, 1, 31), b"a")
 
 
@@ -120,6 +121,15 @@ def test_result_does_not_depend_on_the_call_that_first_imports_a_module(tmp_path
         ]
         assert not isinstance(results[0][0], Raised)
         assert results[0] == results[1]
+
+
+def test_module_is_the_same_whether_a_call_or_a_restore_imports_it(tmp_path: Path) -> None:
+    (tmp_path / "late.py").write_text("import random\nSALT = random.random()\nclass Note: pass")
+    body = "import late; self.note = late.Note(); return late.SALT"
+    with host(tmp_path, body) as old, host(tmp_path, body) as joined:
+        salt = old.call("run")
+        assert joined.ask(frames.restore(old.snapshot())) == ("restored", None)
+        assert joined.call("run") == salt
 
 
 def test_resources_of_a_package_are_found_beside_it(tmp_path: Path) -> None:
@@ -209,6 +219,16 @@ def test_proxy_in_a_method_raises_and_calls_nothing(cluster: Cluster, tmp_path: 
     listed = cluster.run("objects", "list", "-b", cluster.bootstrap, folder=tmp_path).stdout
     assert "bank.Account" in listed
     assert "bob" not in listed
+
+
+def test_proxy_is_refused_in_a_constructor_and_in_a_module_that_a_method_imports(tmp_path) -> None:
+    call = "import concoord; concoord.connect('127.0.0.1:1')"
+    (tmp_path / "late.py").write_text(call)
+    with host(tmp_path, "import late") as worker:
+        assert isinstance(worker.call("run").error, NonDeterministicError)
+    (tmp_path / "early.py").write_text(f"class Early:\n    def __init__(self): {call}")
+    with WorkerProcess("early.Early", folder=tmp_path) as worker:
+        assert "can't use a proxy" in worker.loaded[1]
 
 
 def test_proxy_that_a_module_has_created_is_refused_from_version_2_on(

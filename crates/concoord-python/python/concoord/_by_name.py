@@ -3,15 +3,15 @@
 Pickle stores named tuples and some dataclasses by position, and enums by value. After an edit of
 such a class, the values would land in other fields. So an upgrade has these steps:
 
-1. The old worker pickles the state with `reduce`, which adds the names of the fields.
-2. The new worker loads it. The pickle calls the functions `_load_*`, which match the names. If the
+1. The old worker pickles the state together with the names of the fields (`_export.py`).
+2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
 3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
 4. `set_defaults` fills the new fields that still have no value.
 5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
    an object that lacks a new field.
 
-Defaults come after the migration, so that it can tell with `hasattr` what it has to set. Named
+Defaults come after the migration, so that it sees which attributes an object has stored. Named
 tuples and objects that are hashed by their fields can't wait, and get them in step 2.
 
 A class with its own `__reduce__` or `__setstate__` defines its format itself.
@@ -19,14 +19,14 @@ A class with its own `__reduce__` or `__setstate__` defines its format itself.
 
 from __future__ import annotations
 
-import copyreg
 import enum
 import functools
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _pickling
-from concoord._fields import fields_of, is_model, is_named_tuple
+from concoord._determinism import draws
+from concoord._fields import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord._migration import MIGRATE, MigrationError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
@@ -35,9 +35,6 @@ if TYPE_CHECKING:
 
 Names = tuple[str, ...]
 Values = dict[str, Any]
-
-LIBRARIES = {"dataclasses", "attr._make", "pydantic.main", "pydantic.root_model"}
-"""The modules whose `__getstate__` and `__setstate__` this module replaces."""
 
 EXTRA, PRIVATE, FIELDS_SET = "__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__"
 CACHED_HASH = "_attrs_cached_hash"
@@ -69,16 +66,13 @@ class _Findings:
         self.without_defaults: list[tuple[Any, Names]] = []
         self.stand_ins: dict[str, str] = {}
         """For the name of each class, why some of its objects are stand-ins."""
+        self.random_default: str | None = None
+        """A new field whose default has drawn random numbers."""
+        self.unordered: list[type] = []
+        """See `Export.unordered`."""
 
 
 _findings = _Findings()
-
-
-def reduce(value: Any) -> Any:
-    """Reduce an object for `pickle`, with the names of its fields."""
-    cls: Any = type(value)
-    reducer = _reducer_of(cls)
-    return NotImplemented if reducer is None else reducer(value)
 
 
 def set_defaults() -> None:
@@ -91,6 +85,13 @@ def check(state: Callable[[], Any]) -> None:
     """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
     global _findings
     findings, _findings = _findings, _Findings()
+    if findings.random_default and findings.unordered:
+        message = (
+            f"the default of {findings.random_default} is random, and replicas would assign its "
+            f"values differently, since a set has objects of {findings.unordered[0].__qualname__} "
+            f"in no fixed order: use a constant default, and set the field in {MIGRATE}"
+        )
+        raise MigrationError(message)
 
     def visit(value: Any) -> Any:
         if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
@@ -101,59 +102,40 @@ def check(state: Callable[[], Any]) -> None:
 
     if findings.changes or findings.stand_ins:
         # Pickle visits exactly the objects that are stored.
-        _pickling.dumps(state(), visit)
+        _pickling.dumps(state(), reducer_override=visit)
 
 
-@functools.cache
-def _reducer_of(cls: Any) -> Callable[[Any], Any] | None:
-    if issubclass(cls, enum.Enum):
-        return _reduce_member
-    has_own_format = (
-        (cls.__reduce_ex__, cls.__reduce__) != (object.__reduce_ex__, object.__reduce__)
-        or cls in copyreg.dispatch_table
-        or cls.__module__ in {"builtins", "pickle"}
-        or issubclass(cls, type)
-    )
-    if has_own_format:
-        return None
-    if is_named_tuple(cls):
-        return _reduce_tuple
-    form = Format.ATTRIBUTES
-    if is_model(cls):
-        form = Format.MODEL
-    elif _module_of(cls, "__getstate__") in LIBRARIES:
-        form = Format.POSITIONS
-    return functools.partial(_reduce_object, form.name, tuple(fields_of(cls) or ()))
+def load_export(
+    state: Any, fields: list[tuple[type, Names]], keys: list[list[Any]], unordered: list[type]
+) -> Any:
+    """Check what an `Export` has noted beside the state. Return the state."""
+    for cls, names in fields:
+        _note_change(cls, _change(cls, names))
+    for each in keys:
+        seen = set()
+        for key in each:
+            if key in seen:
+                message = (
+                    f"several keys of a stored dict or set now equal {key!r:.200}, so only one "
+                    "would remain: merge them in an upgrade before this one"
+                )
+                raise MigrationError(message)
+            seen.add(key)
+    _findings.unordered = unordered
+    return state
 
 
-def _reduce_member(member: Any) -> Any:
-    cls = type(member)
-    if cls.__members__.get(member._name_) is member:
-        return _load_member, (cls, member._name_, member._value_)
-    if not isinstance(member, enum.Flag):
-        return NotImplemented  # `_missing_` has created it
-    bits, rest = {}, member._value_
-    for name, flag in cls.__members__.items():
-        if flag._value_ and flag._value_ & rest == flag._value_:
-            bits[name], rest = flag._value_, rest & ~flag._value_
-    return _load_flags, (cls, bits, rest)
+def _note_change(cls: type, change: Change) -> None:
+    if change.added or change.removed:
+        # Objects of a class that had no fields may differ in their attributes.
+        before = _findings.changes.setdefault(cls, change)
+        if before != change:
+            removed = tuple(dict.fromkeys(before.removed + change.removed))
+            _findings.changes[cls] = change._replace(removed=removed)
 
 
-def _reduce_tuple(value: Any) -> Any:
-    values = dict(zip(value._fields, value, strict=True))
-    return _load_tuple, (type(value), values), getattr(value, "__dict__", None) or None
-
-
-def _reduce_object(form: str, names: Names, value: Any) -> Any:
-    reduced = value.__reduce_ex__(_pickling.PROTOCOL)
-    _, arguments, state, items, pairs = reduced
-    if len(arguments) > 1 or items is not None or pairs is not None:
-        return reduced  # its base is a container or another built-in class
-    # In two steps, since the state may refer to the object.
-    return _load_object, (type(value), names), (form, names, state), None, None, _load_state
-
-
-def _load_member(cls: Any, name: str, value: Any) -> Any:
+def load_member(cls: Any, name: str, value: Any) -> Any:
+    """Return the member of an enum with that name, or a stand-in."""
     member = getattr(cls, "__members__", {}).get(name)
     if member is not None:
         return member
@@ -164,30 +146,33 @@ def _load_member(cls: Any, name: str, value: Any) -> Any:
     return Record(_stand_in(cls, ENUM, reason), {"name": name, "value": value}, {})
 
 
-def _load_flags(cls: Any, bits: dict[str, int], rest: int) -> Any:
-    members = [_load_member(cls, name, value) for name, value in bits.items()]
+def load_flags(cls: Any, bits: dict[str, int], rest: int) -> Any:
+    """Return the combination of the flags with these names, or a stand-in."""
+    members = [load_member(cls, name, value) for name, value in bits.items()]
     if any(type(member) is Record for member in members):
         origin = Origin(ENUM, True, False, cls.__module__, cls.__qualname__)
         return Record(origin, {"name": "|".join(bits), "value": sum(bits.values()) | rest}, {})
     return functools.reduce(cls.__or__, members, cls(rest))
 
 
-def _load_tuple(cls: Any, values: Values) -> Any:
+def load_tuple(cls: Any, values: Values) -> Any:
+    """Return an object for the values of a named tuple, or a stand-in."""
     names = tuple(values)
     if not issubclass(cls, tuple):
-        instance = _load_object(cls, names)
-        _load_state(instance, (Format.ATTRIBUTES.name, names, values))
+        instance = load_object(cls, names)
+        load_state(instance, (Format.ATTRIBUTES.name, names, values))
         return instance
     fields, (added, removed) = fields_of(cls) or {}, _change(cls, names)
     required = [name for name in added if fields[name] is None]
     if removed or required:
         problem = _removed(cls, removed[0]) if removed else _required(cls, required[0])
         return Row(_stand_in(cls, NAMED_TUPLE, f"{problem}, or replace them in {MIGRATE}"), values)
-    values.update((name, default(None)) for name in added if (default := fields[name]))
+    values.update((name, _default(cls, name, None)) for name in added)
     return tuple.__new__(cls, [values[name] for name in fields or names])
 
 
-def _load_object(cls: Any, names: Names) -> Any:
+def load_object(cls: Any, names: Names) -> Any:
+    """Return an empty object for one that had these fields, or an empty stand-in."""
     removed = _change(cls, names).removed
     if issubclass(cls, (tuple, enum.Enum)):
         problem = (
@@ -200,7 +185,8 @@ def _load_object(cls: Any, names: Names) -> Any:
     return Record(_stand_in(cls, DATACLASS, f"{problem}, or replace them in {MIGRATE}"), {}, {})
 
 
-def _load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
+def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
+    """Fill what `load_object` has returned."""
     form, names, state = stored
     cls: Any = type(instance)
     if cls is Record:
@@ -208,17 +194,25 @@ def _load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
         fields = {name: values.pop(name) for name in names if name in values}
         Record.__init__(instance, instance.__concoord_origin__, fields, values)
         return
+    change = _change(cls, names)
     if not _has_own_setstate(cls):
-        _set_values(instance, _values(Format[form], names, state))
+        values = _values(Format[form], names, state)
+        if not names and any(name not in values for name in change.added):
+            # The class had no fields, so one of its public attributes may have been renamed.
+            change = change._replace(removed=_change(cls, _public(values)).removed)
+        _set_values(instance, values)
     elif state is not None:
         instance.__setstate__(state)
-    change = _change(cls, names)
-    if change.added or change.removed:
-        _findings.changes[cls] = change
-        if _is_hashed_by_fields(cls):
+    _note_change(cls, change)
+    if change.added:
+        if is_hashed_by_fields(cls):
             _set_defaults(instance, change.added)
         else:
             _findings.without_defaults.append((instance, change.added))
+
+
+def _public(names: Iterable[str]) -> Names:
+    return tuple(name for name in names if not name.startswith("_"))
 
 
 def _values(form: Format, names: Names, state: Any) -> Values:
@@ -287,10 +281,18 @@ def _set_defaults(instance: Any, names: Iterable[str]) -> None:
     cls: Any = type(instance)
     fields = fields_of(cls) or {}
     for name in names:
-        default = fields[name]
-        if default is not None and not _stores(instance, name):
+        if fields[name] is not None and not _stores(instance, name):
             # The `__setattr__` of a frozen class raises an error.
-            object.__setattr__(instance, name, default(instance))
+            object.__setattr__(instance, name, _default(cls, name, instance))
+
+
+def _default(cls: Any, name: str, instance: Any) -> Any:
+    fields: Any = fields_of(cls)
+    before = draws.taken
+    value = fields[name](instance)
+    if draws.taken != before:
+        _findings.random_default = f"{cls.__qualname__}.{name}"
+    return value
 
 
 def _check(instance: Any, change: Change) -> None:
@@ -349,22 +351,14 @@ def _stores(instance: Any, name: str) -> bool:
     return name in getattr(instance, "__dict__", ())
 
 
-def _is_hashed_by_fields(cls: Any) -> bool:
-    return cls.__hash__ not in {None, object.__hash__}
-
-
 def _is_immutable(cls: type) -> bool:
     """Return whether a migration can't read and then delete a field that the class lacks.
 
     Objects that differ only in this field would be one key of a dict before the migration begins.
     """
-    return not cls.__dictoffset__ or _is_hashed_by_fields(cls)
+    return not cls.__dictoffset__ or is_hashed_by_fields(cls)
 
 
 @functools.cache
 def _has_own_setstate(cls: type) -> bool:
-    return hasattr(cls, "__setstate__") and _module_of(cls, "__setstate__") not in LIBRARIES
-
-
-def _module_of(cls: type, method: str) -> str | None:
-    return getattr(getattr(cls, method, None), "__module__", None)
+    return hasattr(cls, "__setstate__") and not is_generated(cls, "__setstate__")

@@ -13,6 +13,7 @@ from __future__ import annotations
 import _thread
 import contextlib
 import datetime
+import enum
 import gc
 import hashlib
 import os
@@ -50,6 +51,8 @@ class Draws:
 
     def __init__(self) -> None:
         """Start before any entry."""
+        self.taken = 0
+        """How many draws there have been."""
         self.reset(b"")
 
     def reset(self, key: bytes) -> None:
@@ -61,6 +64,7 @@ class Draws:
 
     def take(self, size: int) -> bytes:
         """Return random bytes."""
+        self.taken += 1
         if self.step is not None:
             self.reset(f"entry {_index}: {self.step}".encode())
         while len(self._buffer) < size:
@@ -75,30 +79,55 @@ draws = Draws()
 _index = -1
 _time_ns = 0
 _guarded = False
+_in_step = False
+"""Like `_guarded`, but also true during `unguarded`."""
+
+
+class Code(enum.Enum):
+    """Where the code comes from that a worker loads."""
+
+    NEW = enum.auto()
+    """From the files of this host, for a new cluster or an upgrade."""
+    STORED = enum.auto()
+    """From the cluster. An earlier release may have accepted it."""
+
+
+_loading: Code | None = None
+
+
+@contextlib.contextmanager
+def loading(code: Code) -> Iterator[None]:
+    """Import the hosted classes and create the first objects. The cluster version is unknown."""
+    global _loading
+    _loading = code
+    try:
+        yield
+    finally:
+        _loading = None
 
 
 def begin(index: int, time_ms: int) -> None:
     """Begin a log entry. From now on, non-deterministic operations are refused."""
-    global _index, _time_ns, _guarded
-    _index, _time_ns, _guarded = index, time_ms * 1_000_000, True
+    global _index, _time_ns, _guarded, _in_step
+    _index, _time_ns, _guarded, _in_step = index, time_ms * 1_000_000, True, True
     draws.reset(b"entry %d" % index)
 
 
 def begin_read(time_ms: int) -> None:
     """Begin calls that only read. `time_ms` is the time of the state that they read."""
-    global _time_ns, _guarded
-    _time_ns, _guarded = max(_time_ns, time_ms * 1_000_000), True
+    global _time_ns, _guarded, _in_step
+    _time_ns, _guarded, _in_step = max(_time_ns, time_ms * 1_000_000), True, True
 
 
 def end() -> None:
     """End the entry or the reads."""
-    global _guarded
-    _guarded = False
+    global _guarded, _in_step
+    _guarded = _in_step = False
 
 
 @contextlib.contextmanager
 def unguarded() -> Iterator[None]:
-    """Allow all operations for a while, also during a step."""
+    """Allow all operations but those of proxies for a while, also during a step."""
     global _guarded
     before, _guarded = _guarded, False
     try:
@@ -132,7 +161,7 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _refuse_proxy() -> None:
-    if _guarded and _version.current >= _version.V2:
+    if _in_step and (_version.current >= _version.V2 or _loading is Code.NEW):
         message = (
             "a replicated object can't use a proxy: each replica would make the call, and the "
             "cluster would wait for itself. Make both calls in the client"
@@ -219,10 +248,11 @@ def _install_imports() -> None:
 
     def load_apart(spec: ModuleSpec) -> Any:
         global _time_ns
-        if _version.current < _version.V2:
-            # Index 0 is the creation of the first objects, when the version is not known yet.
-            with unguarded() if _index == 0 else contextlib.nullcontext():
+        if _loading is not None:
+            with unguarded():
                 return load(spec)
+        if _in_step and _version.current < _version.V2:
+            return load(spec)
         time_ns, step_draws = _time_ns, dict(vars(draws))
         _time_ns = 0
         draws.reset(f"import {spec.name}".encode())

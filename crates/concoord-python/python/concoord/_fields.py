@@ -17,6 +17,9 @@ Default = Callable[[Any], Any]
 Fields = dict[str, Default | None]
 """The names of fields in their order. Those without a default have `None`."""
 
+LIBRARIES = {"dataclasses", "attr._make", "pydantic.main", "pydantic.root_model"}
+"""The modules that give these classes a `__getstate__` and a `__setstate__`."""
+
 
 @functools.cache
 def fields_of(cls: Any) -> Fields | None:
@@ -51,6 +54,16 @@ def is_model(cls: type) -> bool:
     """Return whether a class is a model of pydantic 2."""
     base = getattr(sys.modules.get("pydantic.main"), "BaseModel", None)
     return base in cls.__mro__ and hasattr(base, "model_dump")
+
+
+def is_generated(cls: type, method: str) -> bool:
+    """Return whether a class has this method from one of the `LIBRARIES`."""
+    return getattr(getattr(cls, method, None), "__module__", None) in LIBRARIES
+
+
+def is_hashed_by_fields(cls: Any) -> bool:
+    """Return whether the objects of a class have a hash that is not their address."""
+    return cls.__hash__ not in {None, object.__hash__}
 
 
 def _constant(value: Any) -> Default:

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    Reducer = Callable[[Any], Any]
-    """A function with the contract of `pickle.Pickler.reducer_override`."""
+    Hook = Callable[[Any], Any]
 
 PROTOCOL = 5
 
@@ -29,33 +28,33 @@ FRAME_BYTES = 1024
 HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 
 
-def dumps(value: Any, reducer: Reducer | None = None) -> bytes:
-    """Pickle a value, however deep it is. `reducer` may replace the reduction of objects."""
+def dumps(value: Any, **hooks: Hook) -> bytes:
+    """Pickle a value, however deep it is. `hooks` replace methods of `pickle.Pickler`."""
     try:
-        return _dumps(_compiled_pickler, value, reducer)
+        return _dumps(_compiled_pickler, value, hooks)
     except RecursionError:
         pass
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
     for size in STACK_BYTES:
         try:
-            return _with_stack(size, lambda: _dumps(create, value, reducer))
+            return _with_stack(size, lambda: _dumps(create, value, hooks))
         except RecursionError:
             continue
     message = "its objects are nested too deeply: keep a long chain of objects in a list or a dict"
     raise RecursionError(message)
 
 
-def _dumps(create: Callable[..., pickle.Pickler], value: Any, reducer: Reducer | None) -> bytes:
+def _dumps(create: Callable[..., pickle.Pickler], value: Any, hooks: dict[str, Hook]) -> bytes:
     file = io.BytesIO()
     pickler: Any = create(file)
-    if reducer is not None:
-        pickler.reducer_override = reducer
+    for name, hook in hooks.items():
+        setattr(pickler, name, hook)
     pickler.dump(value)
     return file.getvalue()
 
 
 class _Pickler(pickle.Pickler):
-    """Unlike its base, accepts the attribute `reducer_override`."""
+    """Unlike its base, accepts hooks as attributes."""
 
 
 def _compiled_pickler(file: io.BytesIO) -> pickle.Pickler:

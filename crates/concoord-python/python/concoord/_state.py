@@ -14,7 +14,8 @@ import pickle
 import struct
 from typing import TYPE_CHECKING, Any
 
-from concoord import _by_name, _pickling, _version
+from concoord import _pickling, _version
+from concoord._export import Export
 from concoord._load import LoadError
 
 if TYPE_CHECKING:
@@ -124,7 +125,7 @@ class StateSerializer:
         """Write the state for other code, in a forked process. Return the id of the process."""
 
         def write(pipe: _Pipe) -> bool:
-            pipe.write(_pickling.dumps(self.to_value(state), _by_name.reduce))
+            pipe.write(Export(self.to_value(state)).dumps())
             return False
 
         return _fork(write, to, status)

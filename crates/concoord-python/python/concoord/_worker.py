@@ -10,15 +10,15 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-import importlib
 import os
 import signal
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from concoord import _by_name, _pickling, _traceback, _version, _waits
+from concoord import _by_name, _determinism, _pickling, _traceback, _version, _waits
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
+from concoord._determinism import Code
 from concoord._fingerprint import fingerprint, imported_since, references
 from concoord._importer import Importer
 from concoord._interface import COMMAND, CREATE, INIT, callables_of, interface_of, wants_command
@@ -55,7 +55,7 @@ DEFAULT: Key = ("", "")
 class HostedClass:
     """A class whose objects the worker hosts."""
 
-    def __init__(self, name: str, cls: type, world: Any) -> None:
+    def __init__(self, name: str, cls: type) -> None:
         """Examine the class."""
         self.cls = cls
         self.interface = interface_of(self.cls)._replace(name=name)
@@ -65,16 +65,15 @@ class HostedClass:
         }
         self.read_only = {method.name for method in self.interface.methods if method.read_only}
         self.checked = self.read_only if CHECK_READONLY in os.environ else set()
-        self._world = world
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
 
     def create(self) -> Any:
         """Create an object in its initial state, as before the first log entry."""
-        self._world.begin(0, 0)
+        _determinism.begin(0, 0)
         try:
             return self.cls()
         finally:
-            self._world.end()
+            _determinism.end()
 
     def create_separate(self) -> Any:
         """Create an object that is not part of the state, or not yet."""
@@ -84,7 +83,7 @@ class HostedClass:
     def digest(self, instance: Any) -> bytes:
         """Return a digest of the state of an object."""
         # A deep state is pickled by a thread.
-        with self._world.unguarded():
+        with _determinism.unguarded():
             return hashlib.sha256(_pickling.dumps(self.serializer.to_value(instance))).digest()
 
 
@@ -93,11 +92,9 @@ class Host:
 
     def __init__(self) -> None:
         """Start without objects."""
-        # Imported here, because only a worker may install it.
-        self._world = importlib.import_module("concoord._determinism")
-        self._world.install()
-        self._draws = self._world.draws
-        self.end = self._world.end
+        _determinism.install()
+        self._draws = _determinism.draws
+        self.end = _determinism.end
         self._classes: dict[str, HostedClass] = {}
         self._objects: dict[Key, Any] = {}
         self._methods: dict[Key, dict[str, Any]] = {}
@@ -115,23 +112,11 @@ class Host:
         importer = Importer(names, sources)
         sys.meta_path.insert(0, importer)
         before = frozenset(sys.modules)
-        self._world.begin(0, 0)
-        self._world.end()
-        for name in names:
-            hosted = HostedClass(name, load_class(name, is_local=sources is None), self._world)
-            _waits.current().key = DEFAULT
-            try:
-                instance = hosted.create_separate() if self._classes else hosted.create()
-            except (Exception, SystemExit) as error:
-                message = f"{name}() can't be created without arguments: {describe(error)}"
-                raise LoadError(message) from error
-            hosted.serializer.check(name, instance)
-            if not self._classes:
-                # Store the class under its own name, too. If the cluster's default class is a
-                # built-in one, objects of this class are addressed by that name.
-                self._classes[""] = hosted
-                self._set_object(DEFAULT, instance)
-            self._classes[name] = hosted
+        _determinism.begin(0, 0)
+        _determinism.end()
+        with _determinism.loading(Code.NEW if sources is None else Code.STORED):
+            for name in names:
+                self._add_class(name, load_class(name, is_local=sources is None))
         classes = [self._classes[name] for name in dict.fromkeys(names)]
         self.passes_commands = any(hosted.with_command for hosted in classes)
         modules = imported_since(before)
@@ -139,8 +124,6 @@ class Host:
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in names)))
         importer.finish()
-        # Methods may import more modules, and must not write files.
-        sys.dont_write_bytecode = True
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         return [hosted.interface for hosted in classes], code, importer.sources
@@ -184,7 +167,7 @@ class Host:
 
         If the first step of the entry is skipped, no timer fires (see `Waits.begin`).
         """
-        self._world.begin(index, time_ms)
+        _determinism.begin(index, time_ms)
         waits = _waits.current()
         for timer in waits.begin(index, clock_ms, skips_first):
             waits.key = timer.key
@@ -194,7 +177,7 @@ class Host:
 
     def begin_read(self, time_ms: int, /) -> None:
         """Begin calls that only read. `time_ms` is the time of the state that they read."""
-        self._world.begin_read(time_ms)
+        _determinism.begin_read(time_ms)
         waits = _waits.current()
         waits.step, waits.key = None, None
 
@@ -282,8 +265,8 @@ class Host:
         upgrade, time_ms, clock_ms = migration
         if _version.current >= _version.V2:
             # The defaults of new fields may use the time and random numbers.
-            self._world.begin(upgrade, time_ms)
-            self._world.end()
+            _determinism.begin(upgrade, time_ms)
+            _determinism.end()
             self._draws.step = ("loading",)
         try:
             self.restore(pipe)
@@ -297,17 +280,33 @@ class Host:
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
         waits = _waits.current()
         waits.clock = clock_ms
-        self._world.begin(upgrade, time_ms)
+        _determinism.begin(upgrade, time_ms)
         for key, instance in self._objects.items():
             waits.key, self._draws.step = key, ("migration", key)
             migrate(instance, key[1])
         waits.key, self._draws.step = None, ("defaults",)
         _by_name.set_defaults()
-        self._world.end()
+        _determinism.end()
         _by_name.check(lambda: self._states.to_value(self._state()))
         for key, instance in self._objects.items():
             check_attributes(instance, samples[key[0]])
         check_waits(waits, self._objects, can_wake=self.passes_commands)
+
+    def _add_class(self, name: str, cls: type) -> None:
+        hosted = HostedClass(name, cls)
+        _waits.current().key = DEFAULT
+        try:
+            instance = hosted.create_separate() if self._classes else hosted.create()
+        except (Exception, SystemExit) as error:
+            message = f"{name}() can't be created without arguments: {describe(error)}"
+            raise LoadError(message) from error
+        hosted.serializer.check(name, instance)
+        if not self._classes:
+            # Store the class under its own name, too. If the cluster's default class is a
+            # built-in one, objects of this class are addressed by that name.
+            self._classes[""] = hosted
+            self._set_object(DEFAULT, instance)
+        self._classes[name] = hosted
 
     def _state(self) -> State:
         return self._objects, _waits.current()

@@ -1,0 +1,119 @@
+"""Pickles a state for a worker with other code. `_by_name.py` explains why, and loads it."""
+
+from __future__ import annotations
+
+import copyreg
+import enum
+import functools
+from typing import TYPE_CHECKING, Any
+
+from concoord import _pickling
+from concoord._by_name import (
+    Format,
+    Names,
+    load_export,
+    load_flags,
+    load_member,
+    load_object,
+    load_state,
+    load_tuple,
+)
+from concoord._fields import fields_of, is_generated, is_hashed_by_fields, is_model, is_named_tuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+PLAIN_KEYS = frozenset({str, int, float, bytes, bool, type(None)})
+"""No edit changes how these compare."""
+
+
+class Export:
+    """A state, and what the new worker must know beside it. Its pickle loads as the state."""
+
+    def __init__(self, state: Any) -> None:
+        """Store the state. The other attributes fill while it is pickled."""
+        self._state = state
+        self._reducers: dict[type, Callable[[Any], Any] | None] = {}
+        self._containers: dict[int, Any] = {}
+        self.fields: list[tuple[type, Names]] = []
+        """The fields of classes that have their own format."""
+        self.keys: list[list[Any]] = []
+        """The keys of each dict and set that new code might compare differently."""
+        self.unordered: list[type] = []
+        """Classes whose objects are in sets by their address, which differs between replicas."""
+
+    def dumps(self) -> bytes:
+        """Return the pickle."""
+        return _pickling.dumps(self, reducer_override=self._reduce, persistent_id=self._note_keys)
+
+    def __reduce__(self) -> Any:
+        """Pickle the state first."""
+        return load_export, (self._state, self.fields, self.keys, self.unordered)
+
+    def _reduce(self, value: Any) -> Any:
+        cls: Any = type(value)
+        if cls not in self._reducers:
+            self._reducers[cls] = _reducer_of(cls)
+            if self._reducers[cls] is None and (fields := fields_of(cls)):
+                self.fields.append((cls, tuple(fields)))
+        reducer = self._reducers[cls]
+        return NotImplemented if reducer is None else reducer(value)
+
+    def _note_keys(self, value: Any) -> None:
+        """Pickle passes dicts and sets only to this hook."""
+        if not isinstance(value, (dict, set, frozenset)) or PLAIN_KEYS.issuperset(map(type, value)):
+            return
+        if len(value) > 1 and id(value) not in self._containers:
+            self._containers[id(value)] = value
+            self.keys.append(list(value))
+            if not isinstance(value, dict):
+                classes = set(map(type, value)) - PLAIN_KEYS
+                self.unordered += [cls for cls in classes if not is_hashed_by_fields(cls)]
+
+
+def _reducer_of(cls: Any) -> Callable[[Any], Any] | None:
+    if issubclass(cls, enum.Enum):
+        return _reduce_member
+    has_own_format = (
+        (cls.__reduce_ex__, cls.__reduce__) != (object.__reduce_ex__, object.__reduce__)
+        or cls in copyreg.dispatch_table
+        or cls.__module__ in {"builtins", "pickle"}
+        or issubclass(cls, (type, list, dict))
+    )
+    if has_own_format:
+        return None
+    if is_named_tuple(cls):
+        return _reduce_tuple
+    form = Format.ATTRIBUTES
+    if is_model(cls):
+        form = Format.MODEL
+    elif is_generated(cls, "__getstate__"):
+        form = Format.POSITIONS
+    return functools.partial(_reduce_object, form.name, tuple(fields_of(cls) or ()))
+
+
+def _reduce_member(member: Any) -> Any:
+    cls = type(member)
+    if cls.__members__.get(member._name_) is member:
+        return load_member, (cls, member._name_, member._value_)
+    if not isinstance(member, enum.Flag):
+        return NotImplemented  # `_missing_` has created it
+    bits, rest = {}, member._value_
+    for name, flag in cls.__members__.items():
+        if flag._value_ and flag._value_ & rest == flag._value_:
+            bits[name], rest = flag._value_, rest & ~flag._value_
+    return load_flags, (cls, bits, rest)
+
+
+def _reduce_tuple(value: Any) -> Any:
+    values = dict(zip(value._fields, value, strict=True))
+    return load_tuple, (type(value), values), getattr(value, "__dict__", None) or None
+
+
+def _reduce_object(form: str, names: Names, value: Any) -> Any:
+    reduced = value.__reduce_ex__(_pickling.PROTOCOL)
+    _, arguments, state, *_ = reduced
+    if len(arguments) > 1:
+        return reduced  # its `__new__` takes arguments, as that of `str` does
+    # In two steps, since the state may refer to the object.
+    return load_object, (type(value), names), (form, names, state), None, None, load_state
