@@ -28,6 +28,12 @@ class Hungry:
         while True:
             pass
 
+    def wait_while(self, path: str) -> None:
+        print(f"worker {os.getpid()} waits", flush=True)  # concoord: ignore
+        while os.path.exists(path):  # concoord: ignore
+            pass
+        self.steps += 1
+
     @concoord.readonly
     def pid(self) -> int:
         return os.getpid()  # concoord: ignore

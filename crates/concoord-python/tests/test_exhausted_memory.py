@@ -98,6 +98,27 @@ def test_read_that_kills_the_replica_is_refused() -> None:
         assert supervisor.run(proxy.step) == 2
 
 
+def test_stops_during_the_replay_of_an_acknowledged_call_do_not_skip_it(tmp_path: Path) -> None:
+    with durable(1) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
+        [replica] = cluster.replicas
+        record = replica._data / "lock.tmp"
+        outdated = record.read_bytes()
+        proxy.wait_while(str(tmp_path / "slow"))
+        replica.kill()
+        record.write_bytes(outdated)
+        (tmp_path / "slow").touch()
+        for starts in range(1, 4):
+            replica._launch()
+            end = time.monotonic() + TIMEOUT
+            while len(set(re.findall(r"worker (\d+) waits", replica.log))) <= starts:
+                assert time.monotonic() < end, replica.log
+                time.sleep(0.02)
+            replica.stop()
+        (tmp_path / "slow").unlink()
+        replica._launch()
+        assert proxy.step() == 2
+
+
 @pytest.mark.long
 def test_timer_that_kills_the_replica_is_dropped() -> None:
     def await_drop() -> None:

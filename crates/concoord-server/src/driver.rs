@@ -121,13 +121,17 @@ pub async fn run(
     let mut restore = config.restore.take();
     let mut disk = Disk::default();
     loop {
-        let driver = tokio::select! {
+        let mut driver = tokio::select! {
             driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
         match driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await {
-            End::Stop(reason) => return reason.map_err(RunError::Stopped),
+            End::Stop(reason) => {
+                CrashRecord::close(&driver.crash_record).await;
+                return reason.map_err(RunError::Stopped);
+            }
             End::Restart(addresses, reason) => {
+                drop(driver);
                 tracing::warn!("this replica restarts as a new member: {reason}");
                 disk.discard(&addresses)?;
                 bootstrap = [addresses, config.bootstrap.clone()].concat();
@@ -321,7 +325,7 @@ impl Driver {
 
     /// Takes turns until this incarnation ends.
     async fn drive(
-        mut self,
+        &mut self,
         disk: &mut Disk,
         serving: &mut Option<impl FnOnce()>,
         mut shutdown: Pin<&mut impl Future<Output = ()>>,

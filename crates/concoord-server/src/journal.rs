@@ -72,10 +72,10 @@ pub(crate) struct Journal {
     suspects: Option<RangeInclusive<u64>>,
     /// The first unanswered call at the last crash. If the next worker crashes while it runs this
     /// call alone, the call is the cause.
-    prime_suspect: Option<u64>,
+    last_strike: Option<u64>,
     /// The suspects from before the last restart. The journals of all versions of the code share it.
     record: Rc<RefCell<CrashRecord>>,
-    /// The last culprit of that record that was reported.
+    /// The last suspect of that record that was reported.
     reported: u64,
     /// Whether the core waits for [`Event::Restored`].
     is_restoring: bool,
@@ -272,7 +272,7 @@ impl Journal {
 
         // Earlier crashes say nothing about the new state.
         self.suspects = None;
-        self.prime_suspect = None;
+        self.last_strike = None;
         self.crashes = 0;
         self.failed = false;
     }
@@ -314,7 +314,7 @@ impl Journal {
         let unsent = self.requests.unsent_calls().expect("all other requests have calls");
         let alone = self.suspects.as_ref().is_some_and(|suspects| suspects.start() <= unsent.end())
             || self.record.borrow().has_suspect(unsent);
-        if alone && (!self.progress.awaited.is_empty() || self.next_culprit().is_some()) {
+        if alone && (!self.progress.awaited.is_empty() || self.next_with_all_strikes().is_some()) {
             return NextMessage::Nothing;
         }
         let (first, last) = self.requests.write_calls(alone, to);
@@ -326,16 +326,18 @@ impl Journal {
     }
 
     /// Returns the next call if it must not run, because it has killed earlier processes.
-    fn next_culprit(&self) -> Option<u64> {
+    fn next_with_all_strikes(&self) -> Option<u64> {
         let next = *self.requests.unsent_calls()?.start();
-        (self.record.borrow().is_culprit(next) && !self.requests.is_skipped(next)).then_some(next)
+        (self.record.borrow().has_all_strikes(next) && !self.requests.is_skipped(next))
+            .then_some(next)
     }
 
     /// Returns an event for the core if the worker is idle, and its next call must not run. Call it
     /// when there is nothing to send.
-    pub(crate) fn report_culprit(&mut self) -> Option<Event> {
+    pub(crate) fn report_suspect(&mut self) -> Option<Event> {
         let is_idle = self.progress.awaited.is_empty() && !self.failed;
-        let number = self.next_culprit().filter(|number| is_idle && *number > self.reported)?;
+        let number =
+            self.next_with_all_strikes().filter(|number| is_idle && *number > self.reported)?;
         self.reported = number;
         self.blame(number)
     }
@@ -555,7 +557,7 @@ impl Journal {
         if let Some(Awaited::Calls { first, last, alone, .. }) = awaited {
             // `None` if the journal no longer has the call, because a state was restored since.
             let suspect = self.requests.first_call(&(first..=last))?;
-            if alone && self.prime_suspect == Some(suspect) {
+            if alone && self.last_strike == Some(suspect) {
                 let event = self.blame(suspect);
                 self.failed = matches!(event, Some(Event::CallCrashed(_)));
                 return event;
@@ -590,7 +592,7 @@ impl Journal {
     ///
     /// Earlier suspects remain: this crash may have had another cause than the one before.
     fn add_suspects(&mut self, first: u64, progress: &Progress) {
-        self.prime_suspect = Some(first);
+        self.last_strike = Some(first);
         let mut last = first;
         for awaited in &progress.awaited {
             if let Awaited::Calls { last: of_request, .. } = awaited {

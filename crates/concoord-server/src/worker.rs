@@ -230,8 +230,8 @@ impl Host {
                 continue;
             }
             if next == NextMessage::Nothing && out.is_empty() {
-                let culprit = self.journal.borrow_mut().report_culprit();
-                match culprit {
+                let report = self.journal.borrow_mut().report_suspect();
+                match report {
                     Some(event) => self.deliver(Some(event)),
                     None => self.changed.notified().await,
                 }

@@ -3,8 +3,9 @@
 //! It has two lines, which are overwritten in place: the worker's progress, and the evidence about
 //! suspects. Each has a checksum, and JSON with the id of the replica.
 //!
-//! The file is never synced. It must only survive the process, and a line that a power failure has
-//! damaged counts as missing. Write errors are ignored for the same reason.
+//! A thread syncs the file after each progress, so that finished steps are still known after a power
+//! failure. A line that such a failure has damaged counts as missing. Write errors are ignored: the
+//! replica can do without the file.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -50,7 +51,7 @@ impl CrashFile {
         thread::Builder::new().name("crash-record".into()).spawn(move || {
             for step in progress_rx {
                 let line = format!("{:1$}\n", encode(&step, replica), PROGRESS_BYTES - 1);
-                drop(copy.write_all_at(line.as_bytes(), 0));
+                drop(copy.write_all_at(line.as_bytes(), 0).and_then(|()| copy.sync_data()));
             }
         })?;
         Ok((Self { file, replica, progress_tx }, found))

@@ -13,19 +13,23 @@
 //! 2. After a restart, all later steps in the log are *suspects*. So are the first reads, because
 //!    a client repeats the read that it waits for. A suspect runs alone, and is recorded before it
 //!    starts and after it has ended.
-//! 3. If the worker or the replica ends in between, that is one *strike* for this suspect.
-//! 4. A suspect with [`STRIKES_MAX`] strikes is a *culprit*, and does not run again. The journal
-//!    treats it like a call that has crashed two workers: it refuses a read, and reports a logged
-//!    step to the core. The replicas then agree whether to skip it.
+//! 3. If the worker or the replica dies in between, that is one *strike* for this suspect.
+//! 4. A suspect with [`STRIKES_MAX`] strikes does not run again. The journal treats it like a call
+//!    that has crashed two workers: it refuses a read, and reports a logged step to the core. The
+//!    replicas then agree whether to skip it.
 //!
 //! # Invariants
 //!
 //! - A step that is recorded as finished gets no strike. Its reply may have reached the client.
 //! - A suspect that ends loses its strikes. So other crashes must hit the same call three times.
-//! - A restart of the host is no strike.
-//! - A step that the log skips is a culprit. After a restart the replica may not know yet that the
-//!   entry which skips it is committed.
+//! - A stop of the replica is no strike, unless the worker has died.
+//! - If the record was missing or is from another boot, it may lack finished steps. The steps that
+//!   were in the log then need [`STRIKES_MAX_IN_DOUBT`] strikes. They can't be exempt: a call that
+//!   exhausts the memory may move its pod to another host each time.
+//! - A step that the log skips does not run again. After a restart the replica may not know yet that
+//!   the entry which skips it is committed.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -41,11 +45,19 @@ use super::crash_file::CrashFile;
 /// Number of strikes after which a suspect does not run again.
 const STRIKES_MAX: u8 = 2;
 
+/// The same for a step that may have finished, although the record does not say so.
+const STRIKES_MAX_IN_DOUBT: u8 = 5;
+
+/// How long a replica that stops waits to learn whether its worker is dying. The kernel frees the
+/// memory of a process before it reports its end, and systemd may be faster.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The shortest time between two records of the worker's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum logged steps that are suspects after a restart. If the culprit comes later, the recorded
-/// progress is nearer to it at the next restart.
+/// Maximum logged steps that are suspects after a restart. If the deadly one comes later, the
+/// recorded progress is nearer to it at the next restart.
 const SUSPECT_STEPS_MAX: usize = 32 << 10;
 
 /// Number of reads that are suspects after a restart.
@@ -65,9 +77,13 @@ enum Suspect {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Evidence {
     /// The boot id of the kernel.
-    boot: String,
+    boot: Option<String>,
     /// A worker has finished all steps up to this one.
     finished: u64,
+    /// The entries up to this index may have finished steps that `finished` lacks.
+    doubtful_index: u64,
+    /// The replica has stopped, and its worker had answered all calls.
+    has_stopped_idle: bool,
     /// The suspect that the worker runs now.
     running: Option<Suspect>,
     /// The suspects with strikes, the latest last.
@@ -86,9 +102,14 @@ pub(crate) struct CrashRecord {
     /// How many more steps and reads may become suspects.
     steps_left: usize,
     reads_left: usize,
-    /// The suspects that have not ended, by their number in the journal.
-    suspects: BTreeMap<u64, Suspect>,
-    /// When the progress was last recorded.
+    /// The suspects that have not ended, by their number in the journal. Each has its maximum of
+    /// strikes.
+    suspects: BTreeMap<u64, (Suspect, u8)>,
+    /// The numbers of the last call for the worker, and of the last one that it has answered.
+    requested: u64,
+    answered: u64,
+    /// The progress that was last recorded, and when.
+    progress: u64,
     progress_at: Option<Instant>,
 }
 
@@ -107,26 +128,50 @@ impl CrashRecord {
         if let Some((evidence, progress)) = found {
             this.finished_before = evidence.finished.max(progress);
             this.steps_left = SUSPECT_STEPS_MAX;
-            this.reads_left = SUSPECT_READS;
-            this.evidence = Evidence { finished: this.finished_before, ..evidence };
-            if this.evidence.boot == boot {
-                this.strike();
-            }
+            this.reads_left = if evidence.has_stopped_idle { 0 } else { SUSPECT_READS };
+            this.evidence =
+                Evidence { finished: this.finished_before, has_stopped_idle: false, ..evidence };
+            this.strike();
         }
-        this.evidence.running = None;
-        this.evidence.boot = boot;
+        if this.evidence.boot.as_ref() != Some(&boot) {
+            this.evidence.doubtful_index = last_index;
+            this.evidence.boot = Some(boot);
+        }
         this.save();
         this
     }
 
+    /// Records that the replica stops. Its worker must still be supervised.
+    pub(crate) async fn close(record: &RefCell<Self>) {
+        let running = record.borrow().evidence.running;
+        let end = Instant::now() + STOP_TIMEOUT;
+        while running.is_some()
+            && record.borrow().evidence.running == running
+            && Instant::now() < end
+        {
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+        }
+        record.borrow_mut().stop();
+    }
+
+    /// The replica stops, so the suspect that still runs gets no strike. Nothing is written later.
+    pub(super) fn stop(&mut self) {
+        self.evidence.running = None;
+        self.evidence.has_stopped_idle = self.answered >= self.requested;
+        self.save();
+        self.file = None;
+    }
+
     /// Records that the worker has finished all steps up to this one. Call it in each turn.
     pub(crate) fn record_progress(&mut self, step: u64, now: Instant) {
+        let finished = self.evidence.finished.max(step);
+        self.evidence.finished = finished;
         if let Some(file) = &self.file
-            && step > self.evidence.finished
+            && finished > self.progress
             && self.progress_at.is_none_or(|at| now >= at + PROGRESS_INTERVAL)
-            && file.write_progress(step)
+            && file.write_progress(finished)
         {
-            self.evidence.finished = step;
+            self.progress = finished;
             self.progress_at = Some(now);
         }
     }
@@ -134,26 +179,31 @@ impl CrashRecord {
     /// Finds the suspects in a request, before the journal gets it. `step_of` returns the step of
     /// the call with that number.
     pub(crate) fn examine(&mut self, action: &WorkerAction, step_of: impl Fn(u64) -> Option<u64>) {
+        if let WorkerAction::Apply { calls, .. } | WorkerAction::Read { calls, .. } = action {
+            self.requested = calls.last().map_or(self.requested, |call| call.number);
+        }
         match action {
             WorkerAction::Apply { index, calls, .. } if *index <= self.last_index_before => {
+                let is_doubtful = *index <= self.evidence.doubtful_index;
+                let max = if is_doubtful { STRIKES_MAX_IN_DOUBT } else { STRIKES_MAX };
                 for call in calls {
                     let Some(step) = step_of(call.number) else { continue };
                     let is_new = step > self.finished_before && self.steps_left > 0;
-                    if is_new || self.strikes_of(Suspect::Step(step)) >= STRIKES_MAX {
+                    if is_new || self.strikes_of(Suspect::Step(step)) >= max {
                         self.steps_left = self.steps_left.saturating_sub(1);
-                        self.suspects.insert(call.number, Suspect::Step(step));
+                        self.suspects.insert(call.number, (Suspect::Step(step), max));
                     }
                 }
             }
             WorkerAction::Read { calls, .. } => {
                 for call in calls.iter().take(self.reads_left) {
                     self.reads_left -= 1;
-                    self.suspects.insert(call.number, Suspect::Read(call.call));
+                    self.suspects.insert(call.number, (Suspect::Read(call.call), STRIKES_MAX));
                 }
             }
             WorkerAction::Skip(number) => {
                 if let Some(step) = step_of(*number).filter(|step| *step > self.finished_before) {
-                    self.set_strikes(Suspect::Step(step), STRIKES_MAX);
+                    self.set_strikes(Suspect::Step(step), u8::MAX);
                     self.save();
                 }
             }
@@ -171,13 +221,13 @@ impl CrashRecord {
     }
 
     /// Whether the call with that number must not run.
-    pub(super) fn is_culprit(&self, number: u64) -> bool {
-        self.suspects.get(&number).is_some_and(|suspect| self.strikes_of(*suspect) >= STRIKES_MAX)
+    pub(super) fn has_all_strikes(&self, number: u64) -> bool {
+        self.suspects.get(&number).is_some_and(|(suspect, max)| self.strikes_of(*suspect) >= *max)
     }
 
     /// The worker is about to run the call with that number alone.
     pub(super) fn begin(&mut self, number: u64) {
-        if let Some(suspect) = self.suspects.get(&number) {
+        if let Some((suspect, _)) = self.suspects.get(&number) {
             self.evidence.running = Some(*suspect);
             self.save();
         }
@@ -185,7 +235,8 @@ impl CrashRecord {
 
     /// The worker has answered the call with that number.
     pub(super) fn end(&mut self, number: u64) {
-        let Some(suspect) = self.suspects.remove(&number) else { return };
+        self.answered = self.answered.max(number);
+        let Some((suspect, _)) = self.suspects.remove(&number) else { return };
         // A skipped call was not running, and keeps its strikes.
         if self.evidence.running.take_if(|running| *running == suspect).is_some() {
             self.set_strikes(suspect, 0);

@@ -40,13 +40,13 @@ struct Process {
 }
 
 impl Folder {
-    /// The first process has created the record, and was killed.
+    /// The first process has created the record before these steps, and was killed.
     fn new(steps: u64) -> Self {
         let path = tempfile::tempdir().unwrap();
         let (replica, skipped) = (ReplicaId(1), BTreeSet::new());
-        let mut this = Self { path, replica, boot: 0, steps, skipped, starts: 0 };
+        let mut this = Self { path, replica, boot: 0, steps: 0, skipped, starts: 0 };
         this.start();
-        this
+        Self { steps, ..this }
     }
 
     fn file(&self) -> std::path::PathBuf {
@@ -90,6 +90,10 @@ impl Process {
         self.add(WorkerAction::Apply { index, time_ms: 0, clock_ms: 0, version, calls });
     }
 
+    fn stop(self) {
+        self.journal.record.borrow_mut().stop();
+    }
+
     fn read(&mut self, sequence: u64) {
         let calls = vec![self.call(sequence)];
         self.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls });
@@ -100,7 +104,7 @@ impl Process {
         loop {
             let mut to = BytesMut::new();
             if self.journal.send(Instant::now(), &mut to) == NextMessage::Nothing {
-                return match self.journal.report_culprit() {
+                return match self.journal.report_suspect() {
                     Some(Event::CallCrashed(number)) => End::Reported(number - self.offset),
                     Some(Event::Done(done, _)) => End::Reported(done[0].number() - self.offset),
                     _ => End::Idle,
@@ -142,6 +146,7 @@ fn death_of_the_worker_shortly_before_the_replica_is_one_strike() {
         process.journal.worker_ended();
         // A new worker repeats the first steps until the replica is stopped.
         assert_eq!(process.run(|step| step == 2), End::Killed(2));
+        process.stop();
     }
     assert_eq!(folder.start().run(|step| step == 5), End::Reported(5));
 }
@@ -194,12 +199,66 @@ fn new_calls_run_in_batches_and_write_nothing() {
 }
 
 #[test]
-fn power_failures_blame_no_call() {
+fn stops_blame_no_call() {
     let mut folder = Folder::new(9);
-    for _ in 0..5 {
-        folder.boot += 1;
-        assert_eq!(folder.start().run(|step| step == 5), End::Killed(5));
+    for _ in 0..10 {
+        let mut process = folder.start();
+        assert_eq!(process.run(|step| step == 5), End::Killed(5));
+        process.stop();
     }
+}
+
+#[test]
+fn stop_records_the_latest_progress() {
+    let mut folder = Folder::new(9);
+    let (process, now) = (folder.start(), Instant::now());
+    for step in [1, 9] {
+        process.journal.record.borrow_mut().record_progress(step, now);
+    }
+    process.stop();
+    let mut process = folder.start();
+    assert_eq!((process.run(|_| false), process.frames), (End::Idle, 3));
+}
+
+#[test]
+fn reads_are_suspects_unless_the_replica_has_stopped_with_an_idle_worker() {
+    let mut folder = Folder::new(0);
+    let mut start_and_read = |is_answered: bool| {
+        let mut process = folder.start();
+        process.read(1);
+        let is_suspect = process.journal.record.borrow().has_suspect(0..=u64::MAX);
+        process.run(|_| !is_answered);
+        (process, is_suspect)
+    };
+    start_and_read(false).0.stop();
+    let (process, after_busy_stop) = start_and_read(true);
+    process.stop();
+    let (_, after_idle_stop) = start_and_read(true);
+    let (_, after_kill) = start_and_read(true);
+    assert_eq!([after_busy_stop, after_idle_stop, after_kill], [true, false, true]);
+}
+
+#[test]
+fn step_that_may_have_finished_needs_more_strikes() {
+    let kills = |folder: &mut Folder, deadly: u64, moves: u64| {
+        let mut is_killed = || {
+            folder.boot += moves;
+            folder.start().run(|step| step == deadly) == End::Killed(deadly)
+        };
+        (0..20).take_while(|_| is_killed()).count()
+    };
+    let mut folder = Folder::new(9);
+    folder.boot += 1;
+    assert_eq!(kills(&mut folder, 5, 0), 5, "after a power failure");
+    folder.skipped.insert(5);
+    folder.steps = 12;
+    assert_eq!(kills(&mut folder, 11, 0), 2, "a later step is not in doubt");
+
+    assert_eq!(kills(&mut Folder::new(9), 5, 1), 5, "the pod moves each time");
+
+    let mut folder = Folder::new(9);
+    fs::remove_file(folder.file()).unwrap();
+    assert_eq!(kills(&mut folder, 5, 0), 1 + 5, "without a record");
 }
 
 #[test]
