@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value};
+use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_core::code::Code;
 use concoord_core::protocol::{GET_CODE, UPGRADE};
+use concoord_core::version::Version;
+use concoord_core::view::View;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use super::cluster_options::ClusterOptions;
+use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{Exit, Failure};
 use super::output::{note, say_result};
-use super::{python, runtime, seconds};
+use super::{addresses, python, runtime, seconds};
 use crate::config::WorkerSpec;
 use crate::inbox::Inbox;
 use crate::worker::Worker;
@@ -71,6 +73,9 @@ pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     } else if options.dry_run {
         format!("an upgrade would change {names}")
     } else {
+        if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
+            note(warning);
+        }
         note(format!("Changing {names}. Calls wait while the replicas migrate their objects."));
         let started = Instant::now();
         upgrade(&client, &new, options.timeout)?;
@@ -79,6 +84,33 @@ pub(super) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let is_upgraded = !changed.is_empty() && !options.dry_run;
     say_result(options.json, &json!({ "changed": changed, "upgraded": is_upgraded }), &text);
     Ok(())
+}
+
+/// Returns the view of the first member in the list that answers.
+fn cluster_view(boot: &str) -> Result<View, Failure> {
+    let view_of = |address| status_of(&with_address(boot, address), ANSWER_TIMEOUT).ok()?.view;
+    let text = "no member has told its release: `concoord status` shows which ones answer";
+    let addresses = addresses(boot, ANSWER_TIMEOUT)?;
+    addresses.iter().find_map(view_of).ok_or_else(|| Failure::new(Exit::NotReady, text))
+}
+
+/// Refuses a cluster that is between two releases. Returns a warning if its release can damage data.
+fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
+    let ahead = view.members.iter().filter(|(member, _)| member.versions.max > view.version);
+    let state = match ahead.count() {
+        0 if view.version >= Version::V2 => return Ok(None),
+        0 => {
+            return Ok(Some(
+                "WARNING: this cluster runs ConCoord 2.0, which migrates stored values by position. \
+                 If you have changed the fields of a dataclass or named tuple, or the members of an \
+                 enum, their values become wrong without an error. Release 2.1 keeps them by name.",
+            ));
+        }
+        count if count < view.members.len() => "the members run different releases of ConCoord",
+        _ => "the cluster switches to its new release of ConCoord only when all members answer",
+    };
+    let advice = "finish the release upgrade first. `concoord members` shows the versions";
+    Err(Failure::new(Exit::Refused, format!("{state}: {advice}")))
 }
 
 /// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`. Returns `None`
@@ -142,4 +174,39 @@ fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failur
         failure.message += ". --dry-run shows whether the cluster has switched";
     }
     Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_core::version::Versions;
+    use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
+
+    use super::*;
+
+    /// Checks a cluster of that version, whose members support the versions up to `highest`.
+    fn check(version: u8, highest: [u8; 2]) -> Result<Option<&'static str>, Failure> {
+        let [voter, learner] = highest.map(|max| Member {
+            versions: Versions { min: Version::V1, max: Version(max) },
+            ..Member::new(ReplicaId(1), ([127, 0, 0, 1], 1).into())
+        });
+        let mut view = View::first(ClusterId(1), voter, ForkPoint::default());
+        view.members.push((learner, Role::Learner));
+        view.version = Version(version);
+        check_releases(&view)
+    }
+
+    #[test]
+    fn cluster_between_releases_is_refused_and_one_of_2_0_gets_a_warning() {
+        assert!(matches!(check(2, [2, 2]), Ok(None)));
+        assert!(matches!(check(1, [1, 1]), Ok(Some(warning)) if warning.contains("by position")));
+        for (version, highest, reason) in [
+            (1, [1, 2], "different releases"),
+            (2, [3, 2], "different releases"),
+            (1, [2, 2], "all members answer"),
+        ] {
+            let Err(failure) = check(version, highest) else { panic!("{highest:?} is accepted") };
+            assert_eq!(failure.exit, Exit::Refused);
+            assert!(failure.message.contains(reason), "{}", failure.message);
+        }
+    }
 }
