@@ -303,6 +303,35 @@ def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
     assert "raise KeyError" in site.log(3)
 
 
+def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site: Site) -> None:
+    def source(fields: str) -> str:
+        point = f"import collections\nPoint = collections.namedtuple('Point', '{fields}')\n"
+        methods = with_method("draw(self)", "self.point = Point(x=1, y=2)")
+        return point + with_method("x(self)", "return self.point.x", source=methods)
+
+    # Only this Python runs the old code.
+    site.write("", f'#!/bin/sh\nIS_OLD=1 exec {sys.executable} "$@"\n', "python")
+    (old_python := site.folder / "python").chmod(0o755)
+    site.write(0, source("x y") + "os.environ['IS_OLD']\n")
+    site.start(0, "-o", "ledger.Ledger", f"--python={old_python}")
+    with concoord.connect(site.address()) as ledger:
+        ledger.draw()
+    site.command("dev", "snapshot", "save", "../backup", "-b", site.address()).communicate()
+    site.kill()
+
+    restore = ("snapshot", "restore", "../backup", "-o", "ledger.Ledger")
+    for number in 1, 2, 3:
+        site.write(number, source("y x"))
+    site.launch(1, words=restore)
+    assert site.processes[1].wait(60) == 1
+    for part in "KeyError: 'IS_OLD'", "--python OLD", "--by-position":
+        assert part in site.log(1)
+    site.start(2, f"--python={sys.executable}", f"--python={old_python}", words=restore)
+    site.start(3, "--by-position", words=restore)
+    with concoord.connect(site.address(2)) as named, concoord.connect(site.address(3)) as placed:
+        assert (named.x(), placed.x()) == (1, 2)
+
+
 def test_timer_does_not_overtake_a_call_that_waits_for_an_upgrade(site: Site) -> None:
     site.form(1)
     # The migration sets a timer, and ends after that is due.

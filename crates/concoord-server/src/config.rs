@@ -44,7 +44,7 @@ pub struct ReplicaConfig {
     /// Domain names of members of the cluster to join. They are looked up while there is no leader.
     pub join_names: Option<Bootstrap>,
     /// The backup that a new cluster starts with.
-    pub restore: Option<(SnapshotMetadata, Snapshot)>,
+    pub restore: Option<Backup>,
     /// The data folder of a durable replica; `None` to store the state in memory only.
     pub data_dir: Option<PathBuf>,
     /// The file with the keys of the cluster. It is created if it does not exist.
@@ -102,6 +102,26 @@ impl ObjectSpec {
             classes.iter().filter(|class| objects::built_in(class).is_none()).cloned().collect();
         Self { class, worker: worker(hosted), witness: false }
     }
+}
+
+/// A backup that a new cluster starts with.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// What the file says about the snapshot.
+    pub metadata: SnapshotMetadata,
+    /// The state.
+    pub snapshot: Snapshot,
+    /// How a migration to other code reads the state.
+    pub fields: FieldMatching,
+}
+
+/// How new code finds the values of the fields of its data classes in a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldMatching {
+    /// By their names. The backup's own code must run, since only that knows them.
+    ByName,
+    /// By their position, which is wrong for a class whose fields have changed.
+    ByPosition,
 }
 
 /// How to start the worker.

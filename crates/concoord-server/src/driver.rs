@@ -15,9 +15,8 @@ use concoord::Bootstrap;
 use concoord_auth::KeyFileError;
 use concoord_core::address::Address;
 use concoord_core::code::Code;
-use concoord_core::durable::{Recovered, Snapshot};
+use concoord_core::durable::Recovered;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
-use concoord_core::snapshot::SnapshotMetadata;
 use concoord_core::view::{Member, ReplicaId, Role, View};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
@@ -27,7 +26,7 @@ use tokio::time::MissedTickBehavior;
 use crate::access::AuditLog;
 use crate::clients::Clients;
 use crate::config::{
-    ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
+    Backup, ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
 };
 use crate::date::wall_ms;
 use crate::dns_publishers::DnsPublishers;
@@ -247,7 +246,7 @@ impl Driver {
         config: &ReplicaConfig,
         disk: &mut Disk,
         mut bootstrap: Vec<Address>,
-        backup: Option<(SnapshotMetadata, Snapshot)>,
+        backup: Option<Backup>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
         // The tasks that start here post events, which the first turn handles.

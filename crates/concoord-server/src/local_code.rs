@@ -11,10 +11,9 @@ use concoord_core::durable::Snapshot;
 use concoord_core::object::Interface;
 use concoord_core::objects;
 use concoord_core::replica::Hosting;
-use concoord_core::snapshot::SnapshotMetadata;
 use concoord_core::version::Version;
 
-use crate::config::ObjectSpec;
+use crate::config::{Backup, FieldMatching, ObjectSpec};
 use crate::inbox::Inbox;
 use crate::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
 
@@ -27,6 +26,12 @@ pub(crate) enum BackupError {
     Invalid(#[from] concoord_core::error::RestoreError),
     #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
     Migration(#[from] LoadError),
+    #[error(
+        "the backup's own code does not run here, and only that knows the names of the stored \
+         fields: {0}\nName a Python that runs it after the new one: --python NEW --python OLD. Or, \
+         if no dataclass, named tuple or enum has changed, use --by-position."
+    )]
+    OwnCode(LoadError),
 }
 
 /// Loads the classes of `-o`. Also returns their worker, if any class is hosted. `has_cluster`: the
@@ -74,7 +79,7 @@ pub(crate) fn report_difference(local: &Code, cluster: &Code) {
 /// Returns the snapshot of a backup. If `-o` names hosted classes whose code differs from that in
 /// the backup, migrates the objects first.
 pub(crate) async fn migrate_backup(
-    (metadata, mut snapshot): (SnapshotMetadata, Snapshot),
+    Backup { metadata, mut snapshot, fields }: Backup,
     object: &ObjectSpec,
     local: &Arc<Code>,
 ) -> Result<Snapshot, BackupError> {
@@ -93,7 +98,11 @@ pub(crate) async fn migrate_backup(
     if local.fingerprint != saved.fingerprint {
         tracing::info!("migrating the backup to the code on this host");
         let migration = snapshot.replace_code(Arc::clone(local))?;
-        let state = by_field_names(snapshot.object.take().unwrap_or_default(), &saved, object);
+        let mut state = snapshot.object.take().unwrap_or_default();
+        if fields == FieldMatching::ByName {
+            state = by_field_names(state, &saved, local, object).await?;
+        }
+        let state = std::future::ready(Ok(state));
         let version = Version::default();
         snapshot.object =
             Some(MigratedProcess::run(&object.worker, &migration, version, state).await?.state);
@@ -104,15 +113,20 @@ pub(crate) async fn migrate_backup(
 /// Adds the names of the fields to the values in a backup. Only the backup's own code knows them.
 async fn by_field_names(
     state: Bytes,
-    code: &Code,
+    saved: &Code,
+    local: &Code,
     object: &ObjectSpec,
-) -> Result<Bytes, LoadError> {
-    // The reason for a migration may be that this code no longer runs.
-    Ok(export_saved_state(&object.worker, code, state.clone()).await.unwrap_or_else(|error| {
-        tracing::warn!(
-            "the backup's own code does not run here, so the new code reads the values by their \
-             position. They are right only if no dataclass, named tuple or enum has changed: {error}"
-        );
-        state
-    }))
+) -> Result<Bytes, BackupError> {
+    match export_saved_state(&object.worker, saved, state.clone()).await {
+        Ok(state) => Ok(state),
+        // The same source files define the same fields.
+        Err(error) if saved.sources == local.sources => {
+            tracing::warn!(
+                "the backup's own code does not run here, so its values are read by position. They \
+                 are right only if no package has changed a dataclass, named tuple or enum: {error}"
+            );
+            Ok(state)
+        }
+        Err(error) => Err(BackupError::OwnCode(error)),
+    }
 }

@@ -76,7 +76,7 @@ pub(crate) async fn export_saved_state(
     code: &Code,
     state: Bytes,
 ) -> Result<Bytes, LoadError> {
-    Process::start_with_any_packages(spec, code).await?.export(state).await
+    Process::export_with_any_packages(spec, code, state).await
 }
 
 /// The worker. Its process is replaced when it ends.

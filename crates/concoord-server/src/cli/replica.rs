@@ -14,9 +14,7 @@ use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
 use concoord_core::address::Address;
-use concoord_core::durable::Snapshot;
 use concoord_core::objects;
-use concoord_core::snapshot::SnapshotMetadata;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_route53::Route53Spec;
 use rustix::process::{Pid, Signal, getppid};
@@ -30,7 +28,7 @@ use super::exit::{Exit, Failure};
 use super::output::{note, say};
 use super::replica_connection::ReplicaConnection;
 use super::{python, runtime, seconds};
-use crate::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
+use crate::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
 use crate::driver::{self, RunError};
 use crate::logging;
 use crate::own_address::local_address;
@@ -166,7 +164,7 @@ enum PeerDeath {
 pub(super) fn run(
     options: &Options,
     installed: Option<PathBuf>,
-    backup: Option<(SnapshotMetadata, Snapshot)>,
+    backup: Option<Backup>,
 ) -> Result<(), Failure> {
     options.parent.map(end_with_parent).transpose()?;
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
@@ -182,7 +180,8 @@ pub(super) fn run(
         .map_err(Failure::usage)?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let known_class = match (options.objectname.first(), &backup) {
-        (Some(class), _) | (None, Some((SnapshotMetadata { class, .. }, _))) => Some(class.clone()),
+        (Some(class), _) => Some(class.clone()),
+        (None, Some(backup)) => Some(backup.metadata.class.clone()),
         (None, None) => data_dir.as_deref().and_then(stored_class),
     };
     let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;

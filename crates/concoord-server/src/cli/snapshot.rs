@@ -20,6 +20,7 @@ use super::exit::{Exit, Failure};
 use super::output::{fields, note, note_result, say_result};
 use super::replica_connection::ReplicaConnection;
 use super::{replica, seconds};
+use crate::config::{Backup, FieldMatching};
 use crate::date::utc;
 
 /// Maximum bytes of one read or write of the file.
@@ -59,6 +60,9 @@ pub(super) struct Restore {
     /// Restore the backup even if none of your keys has signed it. It can run code as this user
     #[arg(long)]
     trust: bool,
+    /// Migrate without the backup's own code. Values are wrong if a data class has changed
+    #[arg(long, requires = "objectname")]
+    by_position: bool,
     #[command(flatten)]
     options: Box<replica::Options>,
 }
@@ -77,9 +81,9 @@ pub(super) struct Show {
 pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
     match command {
         Command::Save(options) => save(options),
-        Command::Restore(Restore { file, trust, options }) => {
+        Command::Restore(Restore { file, trust, by_position, options }) => {
             let key_file = options.key.credentials().path();
-            let (backup, signer) = read(file, &key_file)?;
+            let ((metadata, snapshot), signer) = read(file, &key_file)?;
             if signer.is_none() && !trust {
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
@@ -89,7 +93,9 @@ pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
                 );
                 return Err(Failure::new(Exit::Refused, text));
             }
-            replica::run(options, installed, Some(backup))
+            let fields =
+                if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
+            replica::run(options, installed, Some(Backup { metadata, snapshot, fields }))
         }
         Command::Show(Show { file, key, json }) => {
             let ((metadata, snapshot), signer) = read(file, &key.credentials().path())?;
@@ -101,7 +107,7 @@ pub(super) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
     }
 }
 
-type Backup = (SnapshotMetadata, Snapshot);
+type Contents = (SnapshotMetadata, Snapshot);
 
 /// Requests a backup from a replica, writes it, and prints its description.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
@@ -190,7 +196,7 @@ fn progress(bytes: u64) -> ProgressBar {
 
 /// Reads a backup. Returns it with the id of the key that has signed it, if the key file
 /// contains it.
-fn read(file: &Path, key_file: &Path) -> Result<(Backup, Option<String>), Failure> {
+fn read(file: &Path, key_file: &Path) -> Result<(Contents, Option<String>), Failure> {
     let name = name(file, "input");
     let unreadable = |error| Failure::failed(format!("{name} can't be read: {error}"));
     let mut opened = open_input(file).map_err(unreadable)?;

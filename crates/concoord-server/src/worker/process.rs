@@ -92,25 +92,27 @@ impl Process {
         Err(LoadError(reasons.join("\n")))
     }
 
-    /// Starts the first Python that can load this code, whatever versions it has.
-    pub(super) async fn start_with_any_packages(
+    /// Returns a state of this code as [`ToWorker::Export`] writes it. Uses the first Python that
+    /// can load the code and restore the state, whatever versions it has.
+    pub(super) async fn export_with_any_packages(
         spec: &WorkerSpec,
         code: &Code,
-    ) -> Result<Self, LoadError> {
+        state: Bytes,
+    ) -> Result<Bytes, LoadError> {
         let mut reasons = Vec::new();
         for command in &spec.commands {
-            let sources = Some(code.sources.clone());
-            match start(command, code.classes(), sources, spec.load_timeout).await {
-                Ok((process, _)) => return Ok(process),
-                Err(LoadError(reason)) => reasons.push(reason),
+            let exported = async {
+                let sources = Some(code.sources.clone());
+                let (mut process, _) =
+                    start(command, code.classes(), sources, spec.load_timeout).await?;
+                process.convert(state.clone(), ToWorker::Restore, ToWorker::Export(0)).await
+            };
+            match exported.await {
+                Ok(state) => return Ok(state),
+                Err(reason) => reasons.push(format!("{}: {reason}", program(command))),
             }
         }
         Err(LoadError(reasons.join("\n")))
-    }
-
-    /// Restores a state, and returns it as [`ToWorker::Export`] writes it.
-    pub(super) async fn export(&mut self, state: Bytes) -> Result<Bytes, LoadError> {
-        self.convert(state, ToWorker::Restore, ToWorker::Export(0)).await
     }
 
     /// Restores and migrates a state that other code has written. Returns the new state.
