@@ -14,20 +14,23 @@ A failed call ends the process. The sessions last from its start to its end.
 from __future__ import annotations
 
 import collections
+import contextlib
 import itertools
 import json
 import os
 import queue
+import re
 import sys
 import threading
 import time
 import traceback
 
 from depot import UnknownParcelError
+from extremes import Extremes
 from readings import READS, Objects
 
 import concoord
-from concoord.exception import FenceError, RateLimitedError
+from concoord.exception import FenceError, RateLimitedError, ResultTooLargeError
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
 
@@ -37,9 +40,11 @@ PAUSE_SECONDS = 0.1
 """Between rounds. A replica that restarts can then catch up, even on a slow host."""
 PERIOD_MS = 200
 """The interval of the schedule, and that of the rate limit."""
+TOO_LARGE = 5 << 20
 
 session = concoord.Session(BOOT)
 shared, own = Objects(session, "shared"), Objects(session, NAME)
+extremes = concoord.proxy_for(Extremes)(**own.arguments)
 results = collections.defaultdict(list)
 
 
@@ -146,9 +151,48 @@ def watch(number: int) -> None:
     assert next(changes) == ("put", "round", number)
 
 
+def record_ending(kind: str, call, describe=lambda error: type(error).__name__) -> None:
+    """Make a call whose outcome depends on the cluster version. Record each change of it."""
+    try:
+        ending = repr(call())
+    except (LookupError, ResultTooLargeError, TypeError, ValueError) as error:
+        ending = describe(error)
+    if results[kind][-1:] != [ending]:
+        results[kind].append(ending)
+
+
+def depend_on_version(_: int) -> None:
+    record_ending("lock watch", lambda: shared.Lock.watch().close())
+    record_ending("import", extremes.import_without_bytecode)
+
+
+def watch_hosted(number: int) -> None:
+    depot = Objects(session, f"watched by {NAME}").Depot
+    with contextlib.closing(depot.watch()) as calls:
+        depot.call_courier(number)
+        assert next(calls) == ("call_courier", (number,), {})
+
+
+def read_in_log() -> None:
+    """Read too much. A read is logged if it acknowledges the reply of a parked call."""
+    with contextlib.closing(concoord.Session(BOOT)) as quiet:
+        objects = Objects(quiet, "large")
+        event, log = objects.Event, objects.Log
+        event.wait(0.01)
+        log.read()
+
+
+def exceed_limits() -> None:
+    """These calls handle megabytes, so they are made only when the load stops."""
+    record_ending("result", lambda: extremes.text(TOO_LARGE))
+    record_ending("exception", lambda: extremes.fail(TOO_LARGE), lambda it: f"{len(it.args)} args")
+    record_ending("read", read_in_log, lambda it: re.sub(r"\d+", "N", str(it)))
+
+
 WORK = [
     *(count, fence, ship, wait_for_timers, end_session),
     *(run_schedule, limit, use_built_in_objects, watch),
+    *(depend_on_version, watch_hosted),
 ]
 rounds = {work: itertools.count() for work in WORK}
 
@@ -175,6 +219,7 @@ with Objects(session, f"held by {NAME}").Lock:
             for thread in threads:
                 thread.start()
         elif line == "stop\n":
+            exceed_limits()
             stopping.set()
             for thread in threads:
                 thread.join()

@@ -22,6 +22,7 @@ from replicas import CLASSES, HERE, PATIENCE_SECONDS, Replicas
 import concoord
 
 if TYPE_CHECKING:
+    import subprocess
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.timeout(1800)
@@ -31,21 +32,36 @@ PYTHONS = {
     "new": sys.executable,
 }
 PROGRAMS = {release: (python, "-m", "concoord") for release, python in PYTHONS.items()}
-OPTIONS = (*CLASSES, "--session-timeout", "30")
+OPTIONS = (*CLASSES, "-oextremes.Extremes", "--session-timeout", "30")
 
 LAG_MIB = 72
 """More than the log that a leader keeps for a member that lags (`LOG_HELD_BYTES_MAX`)."""
+
+ENDINGS = {
+    "result": ["ValueError", "ResultTooLargeError"],
+    "exception": ["0 args", "1 args"],
+    "read": [f"the result takes {size} bytes, N is the most" for size in ("N", "at least N")],
+    "lock watch": ["None", "TypeError"],
+    "import": ["False", "True"],
+}
+"""How some calls of `load.py` end at cluster version 1, and at version 2."""
 
 
 class Mixed(Replicas):
     """Replicas of both releases, and a client process of each."""
 
     def begin(self) -> None:
-        shutil.copy(HERE / "depot.py", self.folder)
+        for name in "depot.py", "extremes.py":
+            shutil.copy(HERE / name, self.folder)
+        self.cache_bytecode_except("wsgiref")
         assert self.run("--version", program=PROGRAMS["old"]).split()[1] == "2.0.0"
         self.run("key", "show", program=PROGRAMS["old"])
         self.releases = ["old"] * 3
         self.start(range(3), PROGRAMS["old"], *OPTIONS)
+        with concoord.proxy.Log(self.boot, name="large") as log:
+            # Two of these exceed the limit of a result.
+            for length in 2_100_000, 2_100_000, 1:
+                log.append("x" * length)
         self.clients = [
             self.spawn(f"{release} client", python, HERE / "load.py", self.boot, release)
             for release, python in PYTHONS.items()
@@ -53,6 +69,24 @@ class Mixed(Replicas):
         self.objects = Objects(concoord.Session(self.boot), "shared")
         self.callback(self.objects.arguments["session"].close)
         self.members = sorted(member["id"] for member in self.compare()["members"])
+
+    def cache_bytecode_except(self, package: str) -> None:
+        """Let Python write bytecode. A file takes the place of the folder for that package."""
+        cache = self.folder / "bytecode"
+        del self.environment["PYTHONDONTWRITEBYTECODE"]
+        self.environment["PYTHONPYCACHEPREFIX"] = str(cache)
+        for python in PYTHONS.values():
+            script = f"import {package}; print({package}.__path__[0])"
+            folder = self.run("-B", "-c", script, program=[python]).strip()
+            blocker = cache / folder.lstrip("/")
+            blocker.parent.mkdir(parents=True, exist_ok=True)
+            blocker.touch()
+
+    def upgrade_class(self) -> subprocess.CompletedProcess:
+        """Run `concoord upgrade` of this build, with one more comment in a class."""
+        with (self.folder / "extremes.py").open("a") as file:
+            file.write("# changed\n")
+        return self.attempt("upgrade", "extremes.Extremes", "-b", self.boot)
 
     def tell_clients(self, command: str) -> list[str]:
         for client in self.clients:
@@ -125,6 +159,8 @@ class Mixed(Replicas):
         # Grants have the time of day, and the limit counts in log time: they may differ a little.
         grants = of_all("grants")
         assert len(grants) - 1 <= (grants[-1] - grants[0] + 1) / 0.2
+        for report in reports:
+            assert {kind: report[kind] for kind in ENDINGS} == ENDINGS
         for client in self.clients:
             client.stdin.close()
             assert client.wait(PATIENCE_SECONDS) == 0, f"a client has lost its lock\n{self.logs()}"
@@ -171,6 +207,19 @@ def test_cluster_moves_to_this_build_and_back_and_then_raises_its_version(cluste
     with cluster.load("snapshot of version 2", version=2):
         cluster.lag(2)
     cluster.check_results()
+
+
+def test_class_upgrade_warns_on_2_0_and_is_refused_between_releases(cluster):
+    warned = cluster.upgrade_class()
+    assert warned.returncode == 0, warned.stderr
+    assert warned.stderr.startswith("WARNING: this cluster runs ConCoord 2.0")
+    cluster.replace(0, "new")
+    # Each member has applied the entry with the versions of the new one.
+    cluster.until(lambda: "1-2" in cluster.run("members", "-b", cluster.boot))
+    cluster.compare()
+    refused = cluster.upgrade_class()
+    assert refused.returncode == 8
+    assert "finish the release upgrade first" in refused.stderr
 
 
 PLANTED_FAULTS = {
