@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-pub use self::stored_value::key_id;
 use crate::object::{Interface, Object, read_classes};
 
 pub mod atomicreference;

@@ -11,6 +11,7 @@
 
 mod encoded;
 mod instance;
+pub(crate) mod spelling;
 mod value_writer;
 
 use bytes::Bytes;

@@ -4,13 +4,10 @@
 //! `{"$tuple": [1, 2]}`, `{"$bytes": "00ff"}` or `{"$int": "18446744073709551616"}`. The table in
 //! `docs/reference/cli.md` lists all of them. Converting to JSON and back gives the same value.
 //!
-//! Replicas compare values by their encoding, and JSON has many spellings for one date or number.
-//! So each value that arrives is checked, and gets the form that Python would give it.
+//! A value that Python would refuse is an error. Any other keeps its spelling, since a cluster may
+//! have stored it so, and the client expects it back so. The replicas decide which are equal.
 
-mod decimal;
-mod keys;
 mod output;
-mod times;
 
 use std::str::FromStr;
 
@@ -43,15 +40,6 @@ const DEPTH_MAX: usize = 3 * (VALUE_DEPTH_MAX + 1);
 /// Maximum characters of an invalid value that an error repeats.
 const QUOTED_CHARS_MAX: usize = 100;
 
-/// What happens to values that have several spellings.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Spelling {
-    /// They are checked, and get the form that Python would give them.
-    Normal,
-    /// They stay as they are, so that a client can name any value that is stored.
-    Verbatim,
-}
-
 /// Parses the arguments of a call: an array for positional ones, an object for named ones.
 ///
 /// # Errors
@@ -67,8 +55,8 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
     })?;
     let mut arguments = Arguments::default();
     match json {
-        Json::Array(items) => arguments.positional = values(&items, Spelling::Normal)?,
-        Json::Object(pairs) => arguments.keyword = named(&pairs, Spelling::Normal)?,
+        Json::Array(items) => arguments.positional = values(&items)?,
+        Json::Object(pairs) => arguments.keyword = named(&pairs)?,
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {
             let text = quoted(text);
             return Err(format!("the arguments must be an array or an object: write '[{text}]'"));
@@ -115,7 +103,7 @@ pub(crate) fn count_values(text: &str) -> Result<usize, String> {
 }
 
 /// Converts JSON to a value.
-fn from_json(json: &Json, spelling: Spelling) -> Result<Value, String> {
+fn from_json(json: &Json) -> Result<Value, String> {
     Ok(match json {
         Json::Null => Value::None,
         Json::Bool(value) => Value::Bool(*value),
@@ -131,11 +119,11 @@ fn from_json(json: &Json, spelling: Spelling) -> Result<Value, String> {
             }
         }
         Json::String(text) => Value::Str(text.clone()),
-        Json::Array(items) => Value::List(values(items, spelling)?),
+        Json::Array(items) => Value::List(values(items)?),
         Json::Object(pairs) => match single(pairs) {
-            Some((kind, inner)) => special(kind, inner, spelling)?,
+            Some((kind, inner)) => special(kind, inner)?,
             None => {
-                let pairs = named(pairs, spelling)?.into_iter();
+                let pairs = named(pairs)?.into_iter();
                 Value::Map(pairs.map(|(key, value)| (Value::Str(key), value)).collect())
             }
         },
@@ -149,19 +137,14 @@ fn single(pairs: &Map<String, Json>) -> Option<(&str, &Json)> {
     if all.next().is_some() { None } else { Some((key.strip_prefix('$')?, value)) }
 }
 
-fn special(kind: &str, json: &Json, spelling: Spelling) -> Result<Value, String> {
+fn special(kind: &str, json: &Json) -> Result<Value, String> {
     // Most kinds contain a text or a list.
     let wrong = || invalid(kind, json);
     let text = || json.as_str().ok_or_else(wrong);
-    let items = || values(json.as_array().ok_or_else(wrong)?, spelling);
-    let normal = |normalize: fn(&str) -> Option<String>| match spelling {
-        Spelling::Normal => normalize(text()?).ok_or_else(wrong),
-        Spelling::Verbatim => text().map(str::to_owned),
-    };
-    let elements = || match spelling {
-        Spelling::Normal => keys::distinct_elements(items()?),
-        Spelling::Verbatim => items(),
-    };
+    let items = || values(json.as_array().ok_or_else(wrong)?);
+    let checked = |value: Value| value.normal_spelling().map(|_| value).ok_or_else(wrong);
+    let elements =
+        || items().and_then(|items| items.iter().try_for_each(check_key).map(|()| items));
     Ok(match kind {
         "int" => Value::from(integer(text()?)?),
         "float" => Value::Float(text()?.parse().map_err(|_| wrong())?),
@@ -169,19 +152,19 @@ fn special(kind: &str, json: &Json, spelling: Spelling) -> Result<Value, String>
         "tuple" => Value::Tuple(items()?),
         "set" => Value::Set(elements()?),
         "frozenset" => Value::FrozenSet(elements()?),
-        "map" => match (pairs(items()?).ok_or_else(wrong)?, spelling) {
-            (pairs, Spelling::Normal) => Value::Map(keys::distinct(pairs)?),
-            (pairs, Spelling::Verbatim) => Value::Map(pairs),
-        },
-        "datetime" => Value::DateTime(normal(times::date_time)?),
-        "date" => Value::Date(normal(times::date)?),
-        "time" => Value::Time(normal(times::time)?),
-        "decimal" => Value::Decimal(normal(decimal::normalize)?),
+        "map" => {
+            let pairs = pairs(items()?).ok_or_else(wrong)?;
+            pairs.iter().try_for_each(|(key, _)| check_key(key))?;
+            Value::Map(pairs)
+        }
+        "datetime" => checked(Value::DateTime(text()?.into()))?,
+        "date" => checked(Value::Date(text()?.into()))?,
+        "time" => checked(Value::Time(text()?.into()))?,
+        "decimal" => checked(Value::Decimal(text()?.into()))?,
         "timedelta" => match *items()? {
-            [Value::Int(days), Value::Int(seconds), Value::Int(microseconds)] => match spelling {
-                Spelling::Normal => times::delta(days, seconds, microseconds).ok_or_else(wrong)?,
-                Spelling::Verbatim => Value::TimeDelta { days, seconds, microseconds },
-            },
+            [Value::Int(days), Value::Int(seconds), Value::Int(microseconds)] => {
+                checked(Value::TimeDelta { days, seconds, microseconds })?
+            }
             _ => return Err(wrong()),
         },
         "uuid" => {
@@ -192,11 +175,24 @@ fn special(kind: &str, json: &Json, spelling: Spelling) -> Result<Value, String>
             [re, im] => Value::Complex(float(re).ok_or_else(wrong)?, float(im).ok_or_else(wrong)?),
             _ => return Err(wrong()),
         },
-        "exception" => Value::Exception(Box::new(exception(json, spelling).ok_or_else(wrong)?)),
-        "instance" => Value::Instance(Box::new(instance(json, spelling).ok_or_else(wrong)?)),
-        "verbatim" => from_json(json, Spelling::Verbatim)?,
+        "exception" => Value::Exception(Box::new(exception(json).ok_or_else(wrong)?)),
+        "instance" => Value::Instance(Box::new(instance(json).ok_or_else(wrong)?)),
         other => return Err(format!("${} is not a kind of value", quoted(other))),
     })
+}
+
+/// Checks that Python can hash a key or an element of a set.
+fn check_key(key: &Value) -> Result<(), String> {
+    if let Value::Tuple(items) = key {
+        return items.iter().try_for_each(check_key);
+    }
+    if matches!(key, Value::List(_) | Value::Map(_) | Value::Set(_)) {
+        let kind = key.kind();
+        return Err(format!(
+            "a {kind} can't be a key or an element of a set: write a $tuple or a $frozenset"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the message for an invalid content of a kind.
@@ -229,7 +225,7 @@ fn integer(text: &str) -> Result<BigInt, String> {
     parsed.ok_or_else(|| format!("an $int has up to {DIGITS_MAX} digits, or is hexadecimal: 0x1f"))
 }
 
-fn exception(json: &Json, spelling: Spelling) -> Option<Exception> {
+fn exception(json: &Json) -> Option<Exception> {
     let mut bases = Vec::new();
     // Only the module, the name and the arguments are required.
     if let Some(given) = json.get("bases") {
@@ -240,20 +236,20 @@ fn exception(json: &Json, spelling: Spelling) -> Option<Exception> {
     Some(Exception {
         module: text(json, "module")?.to_owned(),
         name: text(json, "name")?.to_owned(),
-        args: values(json.get("args")?.as_array()?, spelling).ok()?,
+        args: values(json.get("args")?.as_array()?).ok()?,
         traceback: text(json, "traceback").unwrap_or_default().to_owned(),
-        details: ExceptionDetails::new(bases, from_named(json.get("attributes"), spelling)?),
+        details: ExceptionDetails::new(bases, from_named(json.get("attributes"))?),
     })
 }
 
-fn instance(json: &Json, spelling: Spelling) -> Option<Instance> {
+fn instance(json: &Json) -> Option<Instance> {
     let kind = text(json, "kind")?;
     Some(Instance {
         kind: KINDS.iter().find(|(name, _)| *name == kind)?.1,
         module: text(json, "module")?.into(),
         name: text(json, "name")?.into(),
-        fields: from_named(json.get("fields"), spelling)?,
-        uncompared: from_named(json.get("uncompared"), spelling)?,
+        fields: from_named(json.get("fields"))?,
+        uncompared: from_named(json.get("uncompared"))?,
         hashable: json.get("hashable").and_then(Json::as_bool).unwrap_or_default(),
         ordered: json.get("ordered").and_then(Json::as_bool).unwrap_or_default(),
     })
@@ -264,17 +260,17 @@ fn text<'a>(json: &'a Json, key: &str) -> Option<&'a str> {
 }
 
 /// Parses a JSON object with named values. Returns an empty list if there is no JSON.
-fn from_named(json: Option<&Json>, spelling: Spelling) -> Option<Vec<(String, Value)>> {
+fn from_named(json: Option<&Json>) -> Option<Vec<(String, Value)>> {
     let Some(json) = json else { return Some(Vec::new()) };
-    named(json.as_object()?, spelling).ok()
+    named(json.as_object()?).ok()
 }
 
-fn named(pairs: &Map<String, Json>, spelling: Spelling) -> Result<Vec<(String, Value)>, String> {
-    pairs.iter().map(|(name, value)| Ok((name.clone(), from_json(value, spelling)?))).collect()
+fn named(pairs: &Map<String, Json>) -> Result<Vec<(String, Value)>, String> {
+    pairs.iter().map(|(name, value)| Ok((name.clone(), from_json(value)?))).collect()
 }
 
-fn values(items: &[Json], spelling: Spelling) -> Result<Vec<Value>, String> {
-    items.iter().map(|item| from_json(item, spelling)).collect()
+fn values(items: &[Json]) -> Result<Vec<Value>, String> {
+    items.iter().map(from_json).collect()
 }
 
 fn pairs(items: Vec<Value>) -> Option<Vec<(Value, Value)>> {

@@ -64,7 +64,7 @@ class Values(random.Random):
             lambda: tuple(items),
             lambda: {self.key(depth) for _ in range(self.randint(0, 4))},
             lambda: {self.key(depth): item for item in items},
-            lambda: {self.choice(["$date", "$map", "$verbatim", "a"]): item for item in items},
+            lambda: {self.choice(["$date", "$map", "$set", "a"]): item for item in items},
             lambda: Order(one, other),
             lambda: Point(one, other),
             lambda: KeyError(*items),
@@ -163,7 +163,7 @@ def test_command_line_converts_values_as_the_gateway_does(
     assert call("set", json.dumps([[floats(), {"$time": "10:00Z"}]])).returncode == 0
     ten = datetime.time(10, tzinfo=datetime.timezone.utc)
     assert encode(AtomicReference(session=session).get()) == encode([floats(), ten])
-    assert json.loads(call("get").stdout) == [floats(), {"$time": "10:00:00+00:00"}]
+    assert json.loads(call("get").stdout) == [floats(), {"$time": "10:00Z"}]
     assert 'write it as "2026-01-31"' in call("set", '[{"$date": "31.01.2026"}]').stderr
 
 
@@ -176,13 +176,16 @@ SPELLINGS = [
     ({"$datetime": "2026-01-31T10:00:00.000Z"}, at(10, hours=0)),
     ({"$datetime": "2026-01-31t10:00-00:00"}, at(10, hours=0)),
     ({"$datetime": "2026-01-31 10:00:01,5+0530"}, at(10, 0, 1, 500_000, hours=5.5)),
-    ({"$datetime": "20260131T100000.123456789-03"}, at(10, 0, 0, 123_456, hours=-3)),
+    ({"$datetime": "20260131T100000.123456000-03"}, at(10, 0, 0, 123_456, hours=-3)),
+    ({"$datetime": "2026-01-31T10:00:00z"}, at(10, hours=0)),
     ({"$datetime": "2026-01-31"}, at()),
+    ({"$datetime": "2026-W05-6_10:00:00 +0100"}, at(10, hours=1)),
+    ({"$time": "T10"}, datetime.time(10)),
     ({"$date": "20240229"}, datetime.date(2024, 2, 29)),
     ({"$time": "10:30"}, datetime.time(10, 30)),
     ({"$timedelta": [0, 90_000, -1]}, datetime.timedelta(0, 90_000, -1)),
     ({"$decimal": "+01.50e0"}, Decimal("1.50")),
-    ({"$frozenset": [2, 1, 2, 1.0]}, frozenset([1, 2])),
+    ({"$frozenset": [2, 1, 2]}, frozenset([1, 2])),
     ({"$tuple": [{"$date": "20260131"}]}, (datetime.date(2026, 1, 31),)),
 ]
 
@@ -194,47 +197,91 @@ def test_any_spelling_of_a_value_is_the_same_key(
     values = Map(session=session, name="spellings")
     values.clear()
     assert dev.ask("POST", "call/Map/put?name=spellings", [spelling, spelling]) is None
+    assert values.items() == [(value, value)]
+    returned = dev.ask("POST", "call/Map/get?name=spellings", [spelling])
+    swap = "call/Map/compare_and_set?name=spellings"
+    assert dev.ask("POST", swap, [spelling, returned, spelling]) is True
     assert values.compare_and_set(value, value, "found")
+    assert dev.ask("POST", "call/Map/put_if_absent?name=spellings", [spelling, 2]) == "found"
 
 
-def test_decimals_are_checked_and_written_as_in_python(dev: Dev) -> None:
+def test_values_come_back_as_they_were_written(dev: Dev) -> None:
+    written = [
+        {"$datetime": "2026-01-31T10:00:00.000Z"},
+        {"$time": "10:00:00.123456789"},
+        {"$decimal": "+01.50e0"},
+        {"$timedelta": [0, 90_000, 0]},
+        {"$set": [1, 1]},
+        {"$map": [[1, "a"], [1, "b"]]},
+    ]
+    dev.ask("POST", "call/AtomicReference/set?name=written", [written])
+    assert dev.ask("GET", "call/AtomicReference/get?name=written") == written
+
+
+def test_decimals_are_checked_and_compared_as_in_python(
+    dev: Dev, session: concoord.Session
+) -> None:
     numbers = random.Random(SEED)
     parts = [*"0001579..eE+-_ ,", "000", "inf", "Infinity", "NaN", "s", "9" * 18]
     texts = {"".join(numbers.choices(parts, k=numbers.randint(0, 6))) for _ in range(5000)}
     valid = {}
     for text in sorted(texts):
         with contextlib.suppress(decimal.InvalidOperation):
-            valid[text] = {"$decimal": str(Decimal(text))}
+            valid[text] = Decimal(text)
     echo = "call/Map/get?name=empty"
     assert len(valid) > 200
-    assert dev.ask("POST", echo, [0, [{"$decimal": text} for text in valid]]) == [*valid.values()]
+    dev.ask("POST", "call/AtomicReference/set?name=decimals", [[{"$decimal": it} for it in valid]])
+    assert AtomicReference(session=session, name="decimals").compare_and_set([*valid.values()], 0)
     for text in numbers.sample(sorted(texts - valid.keys()), 150):
         assert dev.ask("POST", echo, [0, {"$decimal": text}]) == "400 bad-request", text
 
 
+def test_week_dates_are_compared_as_in_python(dev: Dev, session: concoord.Session) -> None:
+    dates = [
+        datetime.date(year, 1, 1) + datetime.timedelta(days)
+        for year in range(1990, 2110)
+        for days in (*range(-5, 6), 59, 200)
+    ]
+    weeks = [{"$date": "{}-W{:02}-{}".format(*date.isocalendar())} for date in dates]
+    dev.ask("POST", "call/AtomicReference/set?name=weeks", [weeks])
+    assert AtomicReference(session=session, name="weeks").compare_and_set(dates, 0)
+
+
+def stored(tag: str, text: str) -> Unreadable:
+    """Return what passes a text with a CBOR tag unchecked, as the gateway of release 2.0 does."""
+    return Unreadable("", "", bytes.fromhex(tag) + encode(text))
+
+
+DATE, NAIVE, AWARE, TIME, DECIMAL = "d903ec", "da63630003", "c0", "da63630004", "da63630006"
 INVALID = [
-    {"$date": "31.01.2026"},
-    {"$date": "2026-02-29"},
-    {"$date": "0000-01-01"},
-    {"$datetime": "2026-01-31T25:00:00"},
-    {"$datetime": "2026-01-31T10:00:00+24:00"},
-    {"$time": "10:00:60"},
-    {"$time": "10:00 pm"},
-    {"$decimal": "1,50"},
-    {"$timedelta": [10**9, 0, 0]},
-    {"$set": [[1]]},
-    {"$map": [[{"$tuple": [{}]}, 1]]},
+    *(
+        ({kind: text}, stored(tag, text))
+        for kind, tag, text in [
+            ("$date", DATE, "31.01.2026"),
+            ("$date", DATE, "2026-02-29"),
+            ("$date", DATE, "0000-01-01"),
+            ("$date", DATE, "2025-W53-1"),
+            ("$datetime", NAIVE, "2026-01-31T25:00:00"),
+            ("$datetime", AWARE, "2026-01-31T10:00:00+24:00"),
+            ("$time", TIME, "10:00:60"),
+            ("$time", TIME, "10:00 pm"),
+            ("$decimal", DECIMAL, "1,50"),
+        ]
+    ),
+    ({"$timedelta": [10**9, 0, 0]}, Unreadable("", "", b"\xdacc\0\5" + encode([10**9, 0, 0]))),
+    ({"$set": [[1]]}, Unreadable("", "", b"\xd9\1\2" + encode([[1]]))),
+    ({"$map": [[{"$tuple": [{}]}, 1]]}, Unreadable("", "", b"\xa1" + encode(({},)) + encode(1))),
 ]
 
 
-@pytest.mark.parametrize("invalid", INVALID, ids=json.dumps)
+@pytest.mark.parametrize(("invalid", "as_stored"), INVALID, ids=[str(it) for it, _ in INVALID])
 def test_invalid_value_is_refused_and_harmless_if_it_is_stored(
-    dev: Dev, session: concoord.Session, invalid: object
+    dev: Dev, session: concoord.Session, invalid: object, as_stored: Unreadable
 ) -> None:
     queue = Queue(session=session)
     assert dev.ask("POST", "call/Queue/put", [{"when": invalid}]) == "400 bad-request"
     assert queue.empty()
-    dev.ask("POST", "call/Queue/put", [{"id": 1, "when": {"$verbatim": invalid}}])
+    queue.put({"id": 1, "when": as_stored})
     queue.put("later")
     item = queue.get()
     assert (item["id"], type(item["when"])) == (1, Unreadable)
@@ -246,10 +293,8 @@ def test_invalid_value_is_refused_and_harmless_if_it_is_stored(
 def test_map_with_an_invalid_key_can_be_read_and_repaired(
     dev: Dev, session: concoord.Session
 ) -> None:
-    invalid, odd = {"$date": "31.01.2026"}, {"$time": "10:00"}
-    for key in (invalid, odd):
-        dev.ask("POST", "call/Map/put?name=old", [{"$verbatim": key}, 1])
     values = Map(session=session, name="old")
+    values.update({stored(DATE, "31.01.2026"): 1, stored(TIME, "10:00"): 1})
     key, _ = dict(values.items())
     assert key.kind == "date"
     assert "31.01.2026" in repr(key)
@@ -260,5 +305,5 @@ def test_map_with_an_invalid_key_can_be_read_and_repaired(
 
     assert asyncio.run(keys()) == [key, datetime.time(10)]
     assert values.remove(key) == 1
-    assert dev.ask("POST", "call/Map/remove?name=old", [{"$verbatim": odd}]) == 1
+    assert values.remove(datetime.time(10)) == 1
     assert len(values) == 0

@@ -8,6 +8,7 @@ use crate::object::{Interface, Method};
 use crate::value::{
     Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
+use crate::version::{Version, Versions};
 
 /// A method with its arguments. The accessors return the value of the parameter at a position (from
 /// 0), or `None` if the call uses its default.
@@ -17,6 +18,8 @@ pub struct BoundCall<'a> {
     values: Vec<Option<Argument<'a>>>,
     /// The limit for the result. A method that lists stored values must not build a larger one.
     pub(crate) result_limit: SizeLimit,
+    /// The cluster version, which reads depend on as well.
+    pub(crate) version: Version,
 }
 
 /// An argument of a call.
@@ -37,7 +40,7 @@ impl Argument<'_> {
 }
 
 impl Interface {
-    /// Finds a method and binds the arguments to its parameters.
+    /// Finds a method and binds the arguments to its parameters, for the newest version.
     ///
     /// # Errors
     /// The `AttributeError` or `TypeError` that Python would raise, with the same message.
@@ -48,7 +51,7 @@ impl Interface {
     ) -> Result<BoundCall<'a>, Exception> {
         let positional = arguments.positional.iter().map(Argument::Decoded);
         let keyword = arguments.keyword.iter().map(|(name, it)| (&**name, Argument::Decoded(it)));
-        self.bind_any(method, positional, keyword, SizeLimit::NONE)
+        self.bind_any(method, positional, keyword, SizeLimit::NONE, Versions::SUPPORTED.max)
     }
 
     /// Like [`Interface::bind`], for a call of a client.
@@ -57,11 +60,12 @@ impl Interface {
         method: &str,
         arguments: &EncodedArguments<'a>,
         result_limit: SizeLimit,
+        version: Version,
     ) -> Result<BoundCall<'a>, Exception> {
         let encoded = |bytes| Argument::Encoded(bytes, OnceCell::new());
         let positional = arguments.positional.iter().copied().map(encoded);
         let keyword = arguments.keyword.iter().map(|(name, bytes)| (*name, encoded(bytes)));
-        self.bind_any(method, positional, keyword, result_limit)
+        self.bind_any(method, positional, keyword, result_limit, version)
     }
 
     fn bind_any<'a>(
@@ -70,6 +74,7 @@ impl Interface {
         positional: impl ExactSizeIterator<Item = Argument<'a>>,
         keyword: impl ExactSizeIterator<Item = (&'a str, Argument<'a>)>,
         result_limit: SizeLimit,
+        version: Version,
     ) -> Result<BoundCall<'a>, Exception> {
         let Some(method) = self.method(method) else {
             let class = self.class_name();
@@ -84,7 +89,7 @@ impl Interface {
         } else {
             method.bind_any(self.class_name(), positional, keyword)?
         };
-        Ok(BoundCall { interface: self, method, values, result_limit })
+        Ok(BoundCall { interface: self, method, values, result_limit, version })
     }
 }
 

@@ -55,7 +55,7 @@ impl Object for AtomicReference {
             }
             "compare_and_set" => {
                 let new = StoredValue::of_argument(call, 1)?;
-                let is_it = StoredValue::of_argument(call, 0)? == self.value;
+                let is_it = StoredValue::of_argument(call, 0)?.matches(&self.value, call.version);
                 if is_it {
                     self.set(new, context);
                 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::page;
 use super::repr;
-use super::stored_value::{Key, StoredValue, key_error};
+use super::stored_value::{StoredValue, key_error};
 use super::table::Table;
 use crate::call::SessionId;
 use crate::object::BoundCall;
@@ -32,11 +32,11 @@ static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
 impl MembershipObject {
     fn join(
         &mut self,
-        member: &Value,
+        call: &BoundCall<'_>,
         owner: Option<SessionId>,
         context: &mut Context<'_>,
     ) -> Result<bool, Exception> {
-        let key = Key::of(member)?;
+        let key = self.members.key_of(call)?;
         let is_new = self.members.put(key.clone(), (), owner, context).is_none();
         if is_new {
             notify("join", &key.original, context);
@@ -44,8 +44,12 @@ impl MembershipObject {
         Ok(is_new)
     }
 
-    fn leave(&mut self, member: &Value, context: &mut Context<'_>) -> Result<bool, Exception> {
-        let key = Key::of(member)?;
+    fn leave(
+        &mut self,
+        call: &BoundCall<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<bool, Exception> {
+        let key = self.members.key_of(call)?;
         let was_there = self.members.remove(&key, context).is_some();
         if was_there {
             notify("leave", &key.original, context);
@@ -69,16 +73,15 @@ impl Object for MembershipObject {
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
         let returned = match call.method() {
-            "add" => self.join(call.required(0), None, context)?.into(),
+            "add" => self.join(call, None, context)?.into(),
             "join" => {
                 let session = context.caller.session;
-                self.join(call.required(0), Some(session), context)?.into()
+                self.join(call, Some(session), context)?.into()
             }
-            "leave" => self.leave(call.required(0), context)?.into(),
+            "leave" => self.leave(call, context)?.into(),
             "remove" => {
-                let member = call.required(0);
-                if !self.leave(member, context)? {
-                    return Err(key_error(member));
+                if !self.leave(call, context)? {
+                    return Err(key_error(call.required(0)));
                 }
                 Value::None
             }
@@ -103,7 +106,7 @@ impl Object for MembershipObject {
                 let members = self.members.after(page::after(call)?);
                 page::of(members.map(|(number, member, ())| (number, member.output())))?
             }
-            "__contains__" => self.members.get(&Key::of(call.required(0))?).is_some().into(),
+            "__contains__" => self.members.get(&self.members.key_of(call)?).is_some().into(),
             "__str__" => repr::of_list(self.members.keys(), call.result_limit)?,
             "get_size" | "__len__" => self.members.len().into(),
             _ => return Err(call.not_implemented()),

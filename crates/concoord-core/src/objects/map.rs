@@ -91,7 +91,7 @@ impl Map {
     }
 
     fn value(&self, call: &BoundCall<'_>) -> Result<Option<Output>, Exception> {
-        let item = self.entries.get(&Key::of(call.required(0))?);
+        let item = self.entries.get(&self.entries.key_of(call)?);
         Ok(item.map(|item| item.value.output()))
     }
 
@@ -115,7 +115,7 @@ impl Map {
         call: &BoundCall<'_>,
         context: &mut Context<'_>,
     ) -> Result<Output, Exception> {
-        let key = Key::of(call.required(0))?;
+        let key = self.entries.key_of(call)?;
         let there = self.entries.get(&key).map(|item| item.value.output());
         Ok(match (call.method(), there) {
             ("put", _) => {
@@ -141,7 +141,10 @@ impl Map {
             ("compare_and_set", _) => {
                 let expected = StoredValue::of_argument(call, 1)?;
                 let new = StoredValue::of_argument(call, 2)?;
-                let is_it = self.entries.get(&key).is_some_and(|item| item.value == expected);
+                let is_it = self
+                    .entries
+                    .get(&key)
+                    .is_some_and(|item| item.value.matches(&expected, call.version));
                 (is_it && self.replace(&key, new, context)).into()
             }
             ("pop", None) => {
@@ -209,8 +212,9 @@ impl Object for Map {
                 if call.method() == INIT {
                     self.clear(context);
                 }
-                for item in items {
-                    self.put(item, Lifetime::default(), context);
+                for (key, value) in items {
+                    let key = self.entries.resolve(key, call.version);
+                    self.put((key, value), Lifetime::default(), context);
                 }
             }
             "clear" => self.clear(context),
@@ -228,7 +232,7 @@ impl Object for Map {
                 .unwrap_or_else(|| call.value(1).cloned().unwrap_or(Value::None).into()),
             "__getitem__" => self.value(call)?.ok_or_else(|| key_error(call.required(0)))?,
             "contains" | "__contains__" => {
-                self.entries.get(&Key::of(call.required(0))?).is_some().into()
+                self.entries.get(&self.entries.key_of(call)?).is_some().into()
             }
             of @ ("keys" | "values" | "items") => {
                 let parts = self.entries.iter().map(|(key, item)| part(of, key, item));

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::order;
 use crate::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
 use crate::object::{BoundCall, Output};
-use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, ValueWriter};
+use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, ValueWriter, spelling};
+use crate::version::Version;
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
 /// as well: 1 differs from 1.0.
@@ -58,6 +59,23 @@ impl StoredValue {
         Output::Encoded(self.0.clone())
     }
 
+    /// Whether `compare_and_set` takes the two as equal. From version 2 on, spellings don't matter.
+    pub(crate) fn matches(&self, other: &Self, version: Version) -> bool {
+        if version < Version::V2 { self == other } else { spelling::is_same(&self.0, &other.0) }
+    }
+
+    /// Whether the value may have other spellings.
+    pub(crate) fn may_vary(&self) -> bool {
+        spelling::may_vary(&self.0)
+    }
+
+    /// Returns the id that this key has in its normal form; `None` if it is in that form.
+    pub(crate) fn normal_id(&self) -> Option<Self> {
+        let normal = self.may_vary().then(|| spelling::normal(&self.0))?;
+        let normal = (normal != self.0).then(|| Self(normal.into()))?;
+        Key::of(&normal.value()).ok().map(|key| key.id)
+    }
+
     pub(crate) fn value(&self) -> Value {
         Value::decode(&self.0).expect("the bytes were encoded or checked here")
     }
@@ -83,7 +101,7 @@ impl From<StoredValue> for Bytes {
 /// datetimes with different offsets are different keys, and NaN equals NaN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
-    /// The canonical form, which is the same for all equal keys.
+    /// The canonical form, which is the same for all equal keys of one spelling.
     pub(crate) id: StoredValue,
     /// The key as the caller passed it.
     pub(crate) original: StoredValue,
@@ -102,12 +120,6 @@ impl Key {
         let id = if is_its_id { original.clone() } else { StoredValue::of(&canonical(value)?)? };
         Ok(Self { id, original })
     }
-}
-
-/// Returns bytes that are the same for all equal keys of a `Map`; `None` if the value is no key.
-#[must_use]
-pub fn key_id(value: &Value) -> Option<Bytes> {
-    Key::of(value).ok().map(|key| key.id.0)
 }
 
 /// Returns the canonical form of a key. Equal keys have the same one.

@@ -7,11 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::stored_value::{Key, StoredValue};
 use crate::call::SessionId;
-use crate::object::Context;
+use crate::object::{BoundCall, Context};
+use crate::value::Exception;
+use crate::version::Version;
 
 /// A dictionary in insertion order, like a Python `dict`. An entry may belong to a session, and is
 /// removed when the session ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SavedTable<T>")]
 pub(crate) struct Table<T> {
     entries: BTreeMap<StoredValue, Entry<T>>,
     /// The ids of the keys in insertion order, by the numbers of their entries.
@@ -20,6 +23,29 @@ pub(crate) struct Table<T> {
     owned: BTreeSet<(SessionId, u64)>,
     /// The number of the latest entry.
     inserted: u64,
+    /// The keys that are not in normal form: the id of that form, and the number of the entry. It
+    /// follows from the entries alone, in any version.
+    #[serde(skip)]
+    respelled: BTreeSet<(StoredValue, u64)>,
+}
+
+/// The fields of a [`Table`] that a snapshot contains.
+#[derive(Deserialize)]
+struct SavedTable<T> {
+    entries: BTreeMap<StoredValue, Entry<T>>,
+    order: BTreeMap<u64, StoredValue>,
+    owned: BTreeSet<(SessionId, u64)>,
+    inserted: u64,
+}
+
+impl<T> From<SavedTable<T>> for Table<T> {
+    fn from(SavedTable { entries, order, owned, inserted }: SavedTable<T>) -> Self {
+        let respelled = entries
+            .iter()
+            .filter_map(|(id, entry)| Some((entry.key(id).normal_id()?, entry.number)))
+            .collect();
+        Self { entries, order, owned, inserted, respelled }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +57,13 @@ struct Entry<T> {
     item: T,
 }
 
+impl<T> Entry<T> {
+    /// Returns the key as the caller passed it.
+    fn key<'a>(&'a self, id: &'a StoredValue) -> &'a StoredValue {
+        self.original.as_ref().unwrap_or(id)
+    }
+}
+
 impl<T> Default for Table<T> {
     fn default() -> Self {
         Self {
@@ -38,6 +71,7 @@ impl<T> Default for Table<T> {
             order: BTreeMap::new(),
             owned: BTreeSet::new(),
             inserted: 0,
+            respelled: BTreeSet::new(),
         }
     }
 }
@@ -49,6 +83,29 @@ impl<T> Table<T> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns the key as it is spelled here, for the other methods. From version 2 on, that may be
+    /// another spelling. Version 1 may have stored several: then the exact one comes first, then
+    /// the normal form, then the oldest.
+    pub(crate) fn resolve(&self, key: Key, version: Version) -> Key {
+        if version < Version::V2 || !key.id.may_vary() || self.entries.contains_key(&key.id) {
+            return key;
+        }
+        let normal = key.original.normal_id().unwrap_or_else(|| key.id.clone());
+        let found = self.entries.get_key_value(&normal).or_else(|| {
+            let mut others = self.respelled.range((normal.clone(), 0)..=(normal.clone(), u64::MAX));
+            self.entries.get_key_value(self.order.get(&others.next()?.1)?)
+        });
+        found.map_or(key, |(id, entry)| Key { id: id.clone(), original: entry.key(id).clone() })
+    }
+
+    /// Returns the first argument of a call as a [resolved](Table::resolve) key.
+    ///
+    /// # Errors
+    /// As for [`Key::of`].
+    pub(crate) fn key_of(&self, call: &BoundCall<'_>) -> Result<Key, Exception> {
+        Ok(self.resolve(Key::of(call.required(0))?, call.version))
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&T> {
@@ -79,7 +136,7 @@ impl<T> Table<T> {
         let rest = (Bound::Excluded(number), Bound::Unbounded);
         self.order.range(rest).filter_map(|(number, id)| {
             let entry = self.entries.get(id)?;
-            Some((*number, entry.original.as_ref().unwrap_or(id), &entry.item))
+            Some((*number, entry.key(id), &entry.item))
         })
     }
 
@@ -99,6 +156,7 @@ impl<T> Table<T> {
         let Some(entry) = self.entries.get_mut(&key.id) else {
             self.inserted += 1;
             let number = self.inserted;
+            self.respelled.extend(key.original.normal_id().map(|normal| (normal, number)));
             let original = (key.original != key.id).then_some(key.original);
             self.order.insert(number, key.id.clone());
             self.entries.insert(key.id, Entry { number, original, owner, item });
@@ -120,6 +178,7 @@ impl<T> Table<T> {
     pub(crate) fn remove(&mut self, key: &Key, context: &mut Context<'_>) -> Option<T> {
         let entry = self.entries.remove(&key.id)?;
         self.order.remove(&entry.number);
+        self.forget_spelling(&key.id, &entry);
         self.remove_owner(entry.number, entry.owner, context);
         Some(entry.item)
     }
@@ -142,6 +201,7 @@ impl<T> Table<T> {
         }
         self.entries.clear();
         self.order.clear();
+        self.respelled.clear();
     }
 
     /// Removes and returns the entries of an ended session in insertion order.
@@ -159,7 +219,16 @@ impl<T> Table<T> {
     fn take(&mut self, number: u64) -> Option<(StoredValue, Entry<T>)> {
         let id = self.order.remove(&number)?;
         let entry = self.entries.remove(&id)?;
+        self.forget_spelling(&id, &entry);
         Some((entry.original.clone().unwrap_or(id), entry))
+    }
+
+    fn forget_spelling(&mut self, id: &StoredValue, entry: &Entry<T>) {
+        if !self.respelled.is_empty()
+            && let Some(normal) = entry.key(id).normal_id()
+        {
+            self.respelled.remove(&(normal, entry.number));
+        }
     }
 
     fn add_owner(&mut self, number: u64, owner: Option<SessionId>, context: &mut Context<'_>) {

@@ -136,11 +136,14 @@ impl Machine {
         // Only its own tokens concern the object.
         let guard = call.guard.as_deref().filter(|guard| self.find(&guard.object) == Some(object));
         let token = guard.map(|guard| guard.token);
+        let version = self.state.view.version;
         let made = self.step(index, object, (id, call.thread), |native, context| {
             context.guard = token;
             run(EncodedArguments::split(&call.arguments), |arguments| {
-                native
-                    .run(&native.interface().bind_encoded(&call.method, arguments, limit)?, context)
+                native.run(
+                    &native.interface().bind_encoded(&call.method, arguments, limit, version)?,
+                    context,
+                )
             })
         });
         let Some((made, effects)) = made else { return };
@@ -401,8 +404,9 @@ impl Machine {
         arguments: &EncodedArguments<'_>,
         limit: SizeLimit,
     ) -> Result<Output, Exception> {
+        let version = self.state.view.version;
         let read = |object: &dyn Object| {
-            object.query(&object.interface().bind_encoded(method, arguments, limit)?)
+            object.query(&object.interface().bind_encoded(method, arguments, limit, version)?)
         };
         if let Some(native) = self.find(name).and_then(|id| self.built_ins.get(id)) {
             return read(native);

@@ -29,6 +29,10 @@ impl Decoder {
     pub(crate) fn object<'py>(self, py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
         match self.create(py, value) {
             Err(error) if self == Self::Lenient && is_about_value(py, &error) => {
+                // Python reads fewer spellings of dates and times than the gateway accepts.
+                if let Some(Ok(object)) = value.normal_spelling().map(|it| self.create(py, &it)) {
+                    return Ok(object);
+                }
                 let encoded = value.encode().unwrap_or_default();
                 let parts = (value.kind(), error.to_string(), PyBytes::new(py, &encoded));
                 Library::of(py)?.unreadable.bind(py).call1(parts)

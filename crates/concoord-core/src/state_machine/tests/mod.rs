@@ -3,6 +3,7 @@
 mod keyed_calls;
 mod large_results;
 mod lost_steps;
+mod spellings;
 
 use std::time::Duration;
 
