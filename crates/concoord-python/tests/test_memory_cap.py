@@ -1,12 +1,13 @@
 """Large values in a cluster whose processes may each take 1 GiB.
 
-The tests limit processor time and memory, which do not depend on the load of the machine. With
-`-s` they print both, and the time by the clock.
+The tests limit processor time and memory tightly, since these do not depend on the load of the
+machine, and the time by the clock generously. With `-s` they print all three.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 import resource
@@ -31,13 +32,16 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
     pytest.mark.timeout(300),
+    pytest.mark.alone,
 ]
 
 HERE = Path(__file__).parent
 MIB = 1 << 20
 CAP = 1 << 30
-ZEROS = [[0] * 2000] * 50
+ZEROS = [0] * 100_000
 """A value of 100 kB, which takes 3.2 MB if it is decoded."""
+CLOCK_FACTOR = 5
+"""How many times longer than its limit of processor time a call may take by the clock."""
 
 
 def family(process: int) -> set[int]:
@@ -75,39 +79,51 @@ class Capped(Dev):
             # Reset the peak.
             Path(f"/proc/{process}/clear_refs").write_text("5")
         before = {each: (processor_seconds(each), peak_bytes(each)) for each in self.processes}
-        with self._other_client():
+        with self._other_client() as answers:
             start = time.monotonic()
             yield
-            elapsed = time.monotonic() - start
+            end = time.monotonic()
         until(self._has_settled)
         used = max(processor_seconds(each) - before[each][0] for each in self.processes)
         grown = max(peak_bytes(each) - before[each][1] for each in self.processes) // MIB
-        sys.stdout.write(f"\n{what}: {elapsed:.2f} s, processor {used:.2f} s, {grown} MiB")
+        longest = max(later - earlier for earlier, later in itertools.pairwise(answers))
+        sys.stdout.write(
+            f"\n{what}: {end - start:.2f} s, processor {used:.2f} s, {grown} MiB; "
+            f"the other client: {len(answers)} answers, at most {longest:.2f} s apart"
+        )
         assert family(self.process.pid) >= self.processes, self.log()
         assert used < seconds
+        assert end - start < seconds * CLOCK_FACTOR
         assert grown < mib
+        # The other client called before, throughout and after the block, and never waited long.
+        assert answers[0] < start < end < answers[-1]
+        assert longest < seconds * CLOCK_FACTOR
 
     def _has_settled(self) -> bool:
         members = self.ask("GET", "status")["members"]
         return all(each["status"] and each["status"]["lag"] == 0 for each in members)
 
     @contextlib.contextmanager
-    def _other_client(self) -> Iterator[None]:
+    def _other_client(self) -> Iterator[list[float]]:
+        """Make one call after another during the block. Yield the times of their answers."""
         done = threading.Event()
+        answers: list[float] = []
 
         def count() -> None:
-            first, calls = counter.getvalue(), 0
-            while not calls or not done.wait(0.02):
+            first, is_last = counter.getvalue(), False
+            while not is_last:
+                is_last = done.wait(0.002)
                 counter.increment()
-                calls += 1
-            assert counter.getvalue() == first + calls
+                answers.append(time.monotonic())
+            assert counter.getvalue() == first + len(answers)
 
         with Counter(self.bootstrap) as counter, ThreadPoolExecutor() as threads:
             # The end of the block raises an exception if the lock was lost.
             with Lock(session=counter.session):
                 counting = threads.submit(count)
                 try:
-                    yield
+                    until(lambda: answers or counting.done())
+                    yield answers
                 finally:
                     done.set()
             counting.result()
@@ -149,7 +165,7 @@ def test_reads_of_large_objects_are_refused_at_once(capped: Capped) -> None:
             members.add((number, *[(0,) * 2000] * 50))
         election.campaign("leader")
         for _ in range(3):
-            threads.submit(election.campaign, ZEROS * 20)
+            threads.submit(election.campaign, [ZEROS] * 20)
         try:
             until(lambda: capped.ask("GET", "objects/Election")["candidates"] == 3)
             reader = Api(capped.url, capped.key("client", "reader", "--read", "*"))
@@ -160,6 +176,12 @@ def test_reads_of_large_objects_are_refused_at_once(capped: Capped) -> None:
             ):
                 with capped.costs(path):
                     assert refusal(reader, path) == "ResultTooLargeError"
+            # A refusal may be quicker than one call of the other client. So repeat it meanwhile.
+            with capped.costs("Map/values beside other calls"):
+                counter = Counter(session=session)
+                first = counter.getvalue()
+                while counter.getvalue() < first + 5:
+                    assert refusal(reader, "Map/values") == "ResultTooLargeError"
             with capped.costs("Log.read in Python"), pytest.raises(ResultTooLargeError):
                 log.read()
             with capped.costs("concoord call"):
@@ -212,22 +234,25 @@ for call in (
     lambda: values.put(1, value=value),
     lambda: asyncio.run(put()),
 ):
-    start = time.process_time()
+    start, start_by_clock = time.process_time(), time.monotonic()
     try:
         call()
     except concoord.exception.TooLargeError:
-        print(time.process_time() - start)
+        print(time.process_time() - start, time.monotonic() - start_by_clock)
 """
 
 
 @pytest.mark.parametrize("kind", ["list", "shared"])
 def test_large_arguments_are_refused_at_once(capped: Capped, kind: str) -> None:
-    done = run_capped(sys.executable, "-c", CLIENT, capped.bootstrap, kind)
+    with capped.costs(f"a client with {kind} as an argument", seconds=2):
+        done = run_capped(sys.executable, "-c", CLIENT, capped.bootstrap, kind)
     assert done.returncode == 0, done.stderr
-    seconds = [float(each) for each in done.stdout.split()]
-    assert len(seconds) == 3
-    sys.stdout.write(f"\n{kind} as an argument: processor {max(seconds):.2f} s")
-    assert max(seconds) < 1
+    times = [float(each) for each in done.stdout.split()]
+    assert len(times) == 6
+    used, elapsed = max(times[::2]), max(times[1::2])
+    sys.stdout.write(f"\n{kind} as an argument: {elapsed:.2f} s, processor {used:.2f} s")
+    assert used < 1
+    assert elapsed < CLOCK_FACTOR
 
 
 def test_allowed_values_take_little_memory(capped: Capped) -> None:
