@@ -123,6 +123,7 @@ use crate::protocol::{
     AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, PeerMessage, Purpose, Welcome,
 };
 use crate::readiness::NotReady;
+use crate::version::Version;
 use crate::view::{Cause, Change, Member, Process, ReplicaId, Role, View};
 use crate::witness;
 
@@ -180,6 +181,7 @@ impl Membership {
         base: &mut Base,
     ) -> Welcome {
         let PeerHello { member, view_id, .. } = hello;
+        self.founding.record_versions(member, base);
         if founding::must_abandon(hello, base) {
             base.restart(Vec::new(), "another replica founds the cluster".into());
             return Welcome::NotYet(NotReady::Founding.to_string());
@@ -424,6 +426,12 @@ impl Membership {
     /// Whether this joining replica must create a provisional cluster now.
     pub(crate) fn must_create_cluster(&self, base: &Base) -> bool {
         founding::is_empty_founder(self.contacts.cluster(), base) && self.founding.must_create(base)
+    }
+
+    /// Returns the version for a cluster that this founder creates. A founder that has announced
+    /// none may run an older release.
+    pub(crate) fn founding_version(&self, base: &Base) -> Version {
+        self.founding.common_version(base).unwrap_or_else(|| base.config().member.versions.min)
     }
 
     /// Performs the periodic work of a member or of a replica that joins.

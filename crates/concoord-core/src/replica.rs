@@ -170,8 +170,7 @@ impl Replica {
         base.machine.state.view.fork = base.fork(Cause::Started, 0);
         if !base.config().founders.is_empty() {
             base.machine.state.view.founders = base.config().founders.clone();
-            // The other founders may run an older release.
-            base.machine.state.view.version = base.config().member.versions.min;
+            base.machine.state.view.version = self.membership.founding_version(base);
         }
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();

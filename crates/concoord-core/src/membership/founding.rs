@@ -14,7 +14,8 @@
 //! 2. The empty founder with the lowest address creates a *provisional* cluster, which serves no
 //!    clients. This *creator* is its only voter. For the first five seconds, all founders must be
 //!    empty. After that, a majority of the list is enough. A listed replica prevents the creation
-//!    if it knows of a cluster, or has another key and so can't tell.
+//!    if it knows of a cluster, or has another key and so can't tell. The cluster gets the highest
+//!    version that all founders have announced, or the lowest one if a founder is missing.
 //! 3. The other founders join it as learners.
 //! 4. Once a majority of the list, including the creator, has stored the cluster's state, the
 //!    creator promotes a learner. This entry *establishes* the cluster.
@@ -46,7 +47,8 @@ use crate::address::Address;
 use crate::base::Base;
 use crate::protocol::{PeerHello, Welcome};
 use crate::readiness::list;
-use crate::view::{View, ViewId};
+use crate::version::Version;
+use crate::view::{Member, View, ViewId};
 
 /// How long a founder waits for all other founders, which may have data, before a majority is
 /// enough. Also how long a founder tries to join a provisional cluster.
@@ -67,6 +69,8 @@ const FIRST_REMINDER_TICK: u64 = 50;
 pub(super) struct Founding {
     /// The last answer of each other founder, with its time.
     answers: BTreeMap<Address, (FounderAnswer, Duration)>,
+    /// The highest version that each other founder has announced in its hello.
+    versions: BTreeMap<Address, Version>,
     ticks: u64,
     /// How long this founder has asked a provisional cluster to add it.
     joining_for: Duration,
@@ -107,6 +111,24 @@ impl Founding {
         }
     }
 
+    /// Records the versions of a replica that has sent a hello.
+    pub(super) fn record_versions(&mut self, member: &Member, base: &Base) {
+        if base.config().founders.contains(&member.address) {
+            self.versions.insert(member.address.clone(), member.versions.max);
+        }
+    }
+
+    /// Returns the highest version that all founders support; `None` until all have announced one.
+    pub(super) fn common_version(&self, base: &Base) -> Option<Version> {
+        let me = &base.config().member;
+        let mut others = base.config().founders.iter().filter(|founder| **founder != me.address);
+        others
+            .try_fold(me.versions.max, |version, other| {
+                Some(version.min(*self.versions.get(other)?))
+            })
+            .map(|version| version.max(me.versions.min))
+    }
+
     fn answer_of(&self, founder: &Address, base: &Base) -> Option<FounderAnswer> {
         if *founder == base.config().member.address {
             return Some(FounderAnswer::Empty);
@@ -128,7 +150,9 @@ impl Founding {
         }
         let has_waited = base.clock.started().is_some_and(|start| start + WAIT <= base.now());
         let needed = if has_waited { founders.len() / 2 + 1 } else { founders.len() };
-        empty.len() >= needed && empty.first() == Some(&&base.config().member.address)
+        empty.len() >= needed
+            && (has_waited || self.common_version(base).is_some())
+            && empty.first() == Some(&&base.config().member.address)
     }
 
     /// Performs the periodic work of a founder. `joins` is the cluster that it has found.

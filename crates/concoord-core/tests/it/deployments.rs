@@ -290,6 +290,22 @@ fn any_majority_serves_after_all_replicas_were_stopped_one_by_one() {
 }
 
 #[test]
+fn founders_serve_their_first_call_with_their_highest_common_version() {
+    for (seed, last) in (0..20).flat_map(|seed| [(seed, OLD), (seed, NEW)]) {
+        let mut world = founders(seed, 3);
+        for (node, release) in [NEW, NEW, last].into_iter().enumerate() {
+            world.install(node, release);
+        }
+        for node in shuffled(&mut world, 3) {
+            start(&mut world, node);
+        }
+        world.wait_for(30 * SECOND, |world| (0..3).any(|node| world.has_served(node)));
+        assert_eq!(world.view().unwrap().0.version, last.max, "seed {seed}");
+        world.wait_for(30 * SECOND, |world| (0..3).all(|node| world.has_served(node)));
+    }
+}
+
+#[test]
 fn version_is_not_raised_while_a_member_is_stopped() {
     let mut world = running(3);
     for node in 0..3 {
