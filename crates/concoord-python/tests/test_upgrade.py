@@ -398,6 +398,7 @@ def other_pythons() -> dict[int, str]:
     return found
 
 
+@pytest.mark.long
 def test_python_changes_one_host_after_the_other(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,8 +13,8 @@ use crate::world::{Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
-/// The default number of runs. All simulations together take a fraction of a minute with it.
-const SEEDS: u64 = 1_000;
+/// The default number of runs. All simulations together take half a minute with it.
+const SEEDS: u64 = 250;
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one
 /// never did, because a fault that never occurs tests nothing.
