@@ -35,6 +35,12 @@ class Shop(typing.Generic[typing.AnyStr]):
 FAULTS = [
     ("environment", "as an argument", "def f(self):\n return os.environ['TAX']"),
     ("host name", "as an argument", "def f(self):\n return socket.gethostname()"),
+    (
+        "pydantic clock",
+        "datetime.now()",
+        "def f(self):\n import pydantic\n return pydantic.PastDate",
+    ),
+    ("numpy clock", "datetime.now()", "def f(self):\n import numpy\n numpy.datetime64('now')"),
     ("address", "counter", "def f(self):\n return sorted(self.items, key=id)"),
     ("file read", "file in the client", "def f(self, name):\n return Path(name).read_text()"),
     ("file write", "file in the client", "def f(self):\n open('log', 'w').write('sold')"),

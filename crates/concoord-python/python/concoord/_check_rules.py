@@ -1,6 +1,7 @@
 """The rules of `concoord check`. `docs/reference/check.md` describes them.
 
-No rule covers time, random numbers, UUIDs or the order of sets: workers make them deterministic.
+No rule covers Python's time, random numbers, UUIDs or the order of sets: workers make them
+deterministic.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 REMEDIES = {
     "host": "Get the value in the client, and pass it as an argument.",
+    "clock": "Use datetime.now(), which is the same on all replicas, and compare with it yourself.",
     "address": "Identify objects by a counter or by uuid.uuid4().",
     "file": "Use the file in the client, and pass its contents as an argument or a result.",
     "network": "Use the network and proxies in the client, and pass the outcome as an argument.",
@@ -42,6 +44,8 @@ NAMES = [
         | os\.(environb?|get(envb?|p?pid|e?[ug]id|cwd|login|loadavg)|uname|cpu_count|times)
         | os\.path\.(expand\w+|abspath) | pathlib\.Path\.(home|cwd) | socket\.get(hostname|fqdn)
         | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+"""),
+    ("clock", "reads the clock of one host, so a repeated call may end differently",
+        r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
     ("address", "returns a memory address, which differs between replicas", "id"),
     ("file", "uses the files of one host", r"""(shutil|tempfile)\.[a-zNST]\w+ | glob\.i?glob
         | ((io|os|codecs|gzip|bz2|lzma|tarfile|shelve|dbm)\.)?open | sqlite3\.connect
@@ -109,8 +113,17 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
     for rule, problem, pattern in NAMES:
         if name and _matches(pattern, name):
             yield rule, f"{name} {problem}"
+    if _reads_numpy_clock(program, node):
+        yield "clock", f"{ast.unparse(node)} reads the clock of one host"
     if _matches(PROXY_FUNCTIONS, name) or _is_proxy(name):
         yield "network", f"{name} calls a cluster, which a method can't do"
+
+
+def _reads_numpy_clock(program: Program, node: ast.AST) -> bool:
+    match node:
+        case ast.Call(function, [ast.Constant("now" | "today"), *_]):
+            return program.resolve(function) == "numpy.datetime64"
+    return False
 
 
 def _is_proxy(name: str) -> bool:
