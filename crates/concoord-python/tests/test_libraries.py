@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import resource
 from typing import TYPE_CHECKING
 
 import frames
@@ -40,6 +41,7 @@ LIBRARIES = {
 
 NOTES = """
 from datetime import datetime
+import resource
 import concoord
 {}
 class Notes:
@@ -173,6 +175,16 @@ def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
         assert worker.ask(frames.migrate(worker.snapshot(frames.export))) == ("restored", None)
         worker.normalize()
         assert worker.call("length") == 20_000
+
+
+def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
+    (tmp_path / "chain.py").write_text(CHAIN)
+    with WorkerProcess("chain.Chain", folder=tmp_path) as worker:
+        resource.prlimit(worker.process.pid, resource.RLIMIT_DATA, (1 << 30, 1 << 30))
+        worker.call("grow", 20_000)
+        worker.snapshot(frames.export)
+        worker.call("grow", 100_000)
+        assert "for the memory limit" in str(worker.ask(frames.snapshot(1))[2].error)
 
 
 def test_endless_recursion_of_pickle_fails_only_the_snapshot(tmp_path: Path) -> None:

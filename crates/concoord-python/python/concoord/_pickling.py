@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 PROTOCOL = 5
 
-STACK_BYTES = (64 << 20, 1 << 30)
+STACK_BYTES = (64 << 20, 256 << 20, 1 << 30)
 """The stacks to try. Only the used part takes memory, but limits of a process may count all."""
 
 FRAME_BYTES = 1024
@@ -35,12 +35,16 @@ def dumps(value: Any, **hooks: Hook) -> bytes:
     except RecursionError:
         pass
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
+    reason = "too deeply"
     for size in STACK_BYTES:
         try:
             return _with_stack(size, lambda: _dumps(create, value, hooks))
         except RecursionError:
             continue
-    message = "its objects are nested too deeply: keep a long chain of objects in a list or a dict"
+        except _NoStackError:
+            reason = "too deeply for the memory limit of the process"
+            break
+    message = f"its objects are nested {reason}: keep a long chain of objects in a list or a dict"
     raise RecursionError(message)
 
 
@@ -51,6 +55,10 @@ def _dumps(create: Callable[..., pickle.Pickler], value: Any, hooks: dict[str, H
         setattr(pickler, name, hook)
     pickler.dump(value)
     return file.getvalue()
+
+
+class _NoStackError(Exception):
+    """The system has refused a thread with such a stack."""
 
 
 class _Pickler(pickle.Pickler):
@@ -87,6 +95,8 @@ def _with_stack(size: int, function: Callable[[], bytes]) -> bytes:
         thread = threading.Thread(target=run)
         thread.start()
         thread.join()
+    except RuntimeError as error:
+        raise _NoStackError from error
     finally:
         sys.setrecursionlimit(limit_before)
         threading.stack_size(size_before)
