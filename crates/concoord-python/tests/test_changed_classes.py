@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
+import enum
 import itertools
 import random
+import sys
 import textwrap
+import types
 from typing import TYPE_CHECKING
 
 import frames
@@ -12,6 +16,7 @@ import pytest
 from frames import Raised, WorkerProcess
 
 import concoord
+from concoord.proxy.map import Map
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -280,3 +285,23 @@ def test_upgrade_and_restore_match_fields_by_name(cluster, tmp_path: Path) -> No
     assert cluster.run("upgrade", "shop.Shop", *boot, folder=tmp_path).returncode == 0
     cluster.restore(tmp_path / "backup", "shop.Shop", tmp_path)
     assert {item(each) for each in cluster.addresses} == {"Item(price=3, name='tea', size=1)"}
+
+
+def test_map_finds_keys_and_fills_fields_after_an_edit(cluster, monkeypatch) -> None:
+    def edit(members: str, fields: list) -> tuple[type, type]:
+        module = types.ModuleType("edited")
+        monkeypatch.setitem(sys.modules, "edited", module)
+        module.Kind = enum.Enum("Kind", members, module="edited")
+        module.Key = dataclasses.make_dataclass("Key", fields, frozen=True)
+        module.Key.__module__ = "edited"
+        return module.Kind, module.Key
+
+    cluster.start("concoord.object.counter.Counter")
+    with Map(cluster.bootstrap, name="edited") as stored:
+        kind, key = edit("A B", ["a", "b"])
+        stored.put(key(a=1, b=kind.A), key(a=2, b=3))
+        kind, key = edit("B A", ["b", "a"])
+        assert stored.get(key(a=1, b=kind.A)) == key(a=2, b=3)
+        assert stored.get(key(a=1, b=kind.B)) is None
+        _, key = edit("B A", ["a", "b", ("tags", tuple, dataclasses.field(default_factory=tuple))])
+        assert stored.values() == [key(a=2, b=3, tags=())]

@@ -1,9 +1,10 @@
 //! The normal form of values that have several spellings.
 //!
 //! Python writes each date, time and decimal in one way. Other clients have many, such as
-//! `2026-01-31T10:00:00.000Z`, and may repeat an element of a set. Values are stored and returned as
-//! they were written. The normal form only decides which of them are equal. So it is part of the
-//! protocol: a change needs a new version.
+//! `2026-01-31T10:00:00.000Z`, and may repeat an element of a set. An edit of a program may reorder
+//! the fields of a dataclass, or renumber an enum. Values are stored and returned as they were
+//! written. The normal form only decides which of them are equal. So it is part of the protocol: a
+//! change needs a new version.
 
 mod decimal;
 mod times;
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use minicbor::data::Type;
 use minicbor::{Decoder, Encoder};
 
-use super::{Value, ValueError, length, tag, vec_write};
+use super::{InstanceKind, Value, ValueError, length, tag, vec_write};
 
 impl Value {
     /// Returns the normal form of a date, time, `timedelta` or decimal; `None` if it is invalid, and
@@ -83,6 +84,10 @@ fn write_normal(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueErr
                 to.extend_from_slice(read_since(from, start));
                 return write_elements(from, to);
             }
+            tag::INSTANCE => {
+                to.extend_from_slice(read_since(from, start));
+                return write_instance(from, to);
+            }
             tag::DATE_TIME
             | tag::NAIVE_DATE_TIME
             | tag::DATE
@@ -115,6 +120,38 @@ fn write_elements(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueE
     vec_write(Encoder::new(&mut *to).array(elements.len() as u64));
     to.extend(elements.into_iter().flatten());
     Ok(())
+}
+
+/// Writes the fields of a dataclass in the order of their names, and a member of an enum without its
+/// value. Other kinds of instances equal a tuple or their value, and so keep both.
+fn write_instance(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueError> {
+    let start = from.position();
+    from.array()?;
+    let kind = InstanceKind::ALL.get(usize::from(from.u8()?)).copied();
+    // Whether it is hashable and ordered, its module and its class.
+    (0..4).try_for_each(|_| from.skip())?;
+    to.extend_from_slice(read_since(from, start));
+    let mut fields = Vec::new();
+    for _ in 0..length(from.map()?)? {
+        let (name, mut value) = (from.str()?, Vec::new());
+        write_normal(from, &mut value)?;
+        fields.push((name, value));
+    }
+    if kind == Some(InstanceKind::Dataclass) {
+        fields.sort();
+    } else if kind == Some(InstanceKind::Enum)
+        // A combination of flags may have no name.
+        && fields.first().is_some_and(|(_, name)| name.len() > 1)
+    {
+        fields.truncate(1);
+    }
+    vec_write(Encoder::new(&mut *to).map(fields.len() as u64));
+    for (name, value) in fields {
+        vec_write(Encoder::new(&mut *to).str(name));
+        to.extend(value);
+    }
+    // The attributes that `==` ignores.
+    write_normal(from, to)
 }
 
 fn read_since<'a>(from: &Decoder<'a>, start: usize) -> &'a [u8] {

@@ -167,6 +167,10 @@ fn decisions_are_not_texts() {
             let rest = dense.replace(&format!("Map<String,{text}>"), "");
             assert!(!rest.contains(&format!(",{text}>")), "{}: use an error type", path.display());
         }
+        // These functions return the text of a date or a number, which is data.
+        if path.starts_with("value/spelling") {
+            continue;
+        }
         // A public field may contain an optional text as data, such as a domain name.
         for line in code.lines().filter(|line| line.contains("Option<String>")) {
             let is_public_field = line.trim_start().starts_with("pub ") && !line.contains("fn ");

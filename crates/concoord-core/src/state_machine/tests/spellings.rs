@@ -62,6 +62,22 @@ fn spellings() -> Vec<(Value, Value)> {
     let delta = |days, seconds| Value::TimeDelta { days, seconds, microseconds: 0 };
     let tuple = |text| Value::Tuple(vec![Value::Int(1), at(text)]);
     let set = |texts: &[&str]| Value::FrozenSet(texts.iter().copied().map(at).collect());
+    let instance = |kind, fields: [(&str, Value); 2]| {
+        Value::Instance(Box::new(crate::value::Instance {
+            kind,
+            hashable: true,
+            ordered: false,
+            module: "shop".into(),
+            name: "Key".into(),
+            fields: fields.map(|(name, value)| (name.into(), value)).into(),
+            uncompared: vec![],
+        }))
+    };
+    let dataclass = |fields| instance(crate::value::InstanceKind::Dataclass, fields);
+    let member = |value| {
+        let fields = [("name", "A".into()), ("value", Value::Int(value))];
+        instance(crate::value::InstanceKind::Enum, fields)
+    };
     let earlier = "2026-01-31T09:00:00+00:00";
     vec![
         (at(JAVASCRIPT), at(PYTHON)),
@@ -71,6 +87,10 @@ fn spellings() -> Vec<(Value, Value)> {
         (Value::Decimal("1_000".into()), Value::Decimal("1000".into())),
         (delta(0, 90_000), delta(1, 3600)),
         (tuple(SHORT), tuple(PYTHON)),
+        (
+            dataclass([("b", member(1)), ("a", at(SHORT))]),
+            dataclass([("a", at(PYTHON)), ("b", member(2))]),
+        ),
         (set(&[SHORT, earlier, JAVASCRIPT]), set(&[earlier, PYTHON])),
     ]
 }
