@@ -66,9 +66,9 @@ class _Findings:
         self.without_defaults: list[tuple[Any, Names]] = []
         self.stand_ins: dict[str, str] = {}
         """For the name of each class, why some of its objects are stand-ins."""
-        self.random_default: str | None = None
-        """A new field whose default has drawn random numbers."""
-        self.unordered: list[type] = []
+        self.random_defaults: dict[type, str] = {}
+        """For each class, a new field whose default has drawn random numbers."""
+        self.unordered: list[list[Any]] = []
         """See `Export.unordered`."""
 
 
@@ -85,13 +85,16 @@ def check(state: Callable[[], Any]) -> None:
     """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
     global _findings
     findings, _findings = _findings, _Findings()
-    if findings.random_default and findings.unordered:
-        message = (
-            f"the default of {findings.random_default} is random, and replicas would assign its "
-            f"values differently, since a set has objects of {findings.unordered[0].__qualname__} "
-            f"in no fixed order: use a constant default, and set the field in {MIGRATE}"
-        )
-        raise MigrationError(message)
+
+    def visit_unordered(value: Any) -> Any:
+        if field := findings.random_defaults.get(type(value)):
+            message = (
+                f"the default of {type(value).__qualname__}.{field} is random, and replicas would "
+                "assign its values differently, since a set has these objects in no fixed order: "
+                f"use a constant default, and set the field in {MIGRATE}, in a sorted order"
+            )
+            raise MigrationError(message)
+        return NotImplemented
 
     def visit(value: Any) -> Any:
         if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
@@ -100,13 +103,15 @@ def check(state: Callable[[], Any]) -> None:
             _check(value, findings.changes[type(value)])
         return NotImplemented
 
+    # Pickle visits exactly the objects that are stored.
+    if findings.random_defaults:
+        _pickling.dumps(findings.unordered, reducer_override=visit_unordered)
     if findings.changes or findings.stand_ins:
-        # Pickle visits exactly the objects that are stored.
         _pickling.dumps(state(), reducer_override=visit)
 
 
 def load_export(
-    state: Any, fields: list[tuple[type, Names]], keys: list[list[Any]], unordered: list[type]
+    state: Any, fields: list[tuple[type, Names]], keys: list[list[Any]], unordered: list[list[Any]]
 ) -> Any:
     """Check what an `Export` has noted beside the state. Return the state."""
     for cls, names in fields:
@@ -165,7 +170,11 @@ def load_tuple(cls: Any, values: Values) -> Any:
     fields, (added, removed) = fields_of(cls) or {}, _change(cls, names)
     required = [name for name in added if fields[name] is None]
     if removed or required:
-        problem = _removed(cls, removed[0]) if removed else _required(cls, required[0])
+        problem = (
+            _removed(cls, removed[0])
+            if removed
+            else f"{_lacking(cls, required[0])}: give it a default"
+        )
         return Row(_stand_in(cls, NAMED_TUPLE, f"{problem}, or replace them in {MIGRATE}"), values)
     values.update((name, _default(cls, name, None)) for name in added)
     return tuple.__new__(cls, [values[name] for name in fields or names])
@@ -199,7 +208,7 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
         values = _values(Format[form], names, state)
         if not names and any(name not in values for name in change.added):
             # The class had no fields, so one of its public attributes may have been renamed.
-            change = change._replace(removed=_change(cls, _public(values)).removed)
+            change = change._replace(removed=_change(cls, _unknown_to(cls, values)).removed)
         _set_values(instance, values)
     elif state is not None:
         instance.__setstate__(state)
@@ -211,8 +220,9 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
             _findings.without_defaults.append((instance, change.added))
 
 
-def _public(names: Iterable[str]) -> Names:
-    return tuple(name for name in names if not name.startswith("_"))
+def _unknown_to(cls: type, names: Iterable[str]) -> Names:
+    """Return the public names that the class does not define, as it does a cached property."""
+    return tuple(name for name in names if not name.startswith("_") and not hasattr(cls, name))
 
 
 def _values(form: Format, names: Names, state: Any) -> Values:
@@ -291,7 +301,7 @@ def _default(cls: Any, name: str, instance: Any) -> Any:
     before = draws.taken
     value = fields[name](instance)
     if draws.taken != before:
-        _findings.random_default = f"{cls.__qualname__}.{name}"
+        _findings.random_defaults[cls] = name
     return value
 
 
@@ -303,7 +313,10 @@ def _check(instance: Any, change: Change) -> None:
             raise MigrationError(message)
     for name in change.added:
         if not hasattr(instance, name):
-            message = f"{_required(cls, name)}, or set it in {MIGRATE}"
+            # Objects with their own format get no defaults.
+            has_default = (fields_of(cls) or {})[name] is not None
+            advice = "" if has_default else "give it a default, or "
+            message = f"{_lacking(cls, name)}: {advice}set it in {MIGRATE}"
             raise MigrationError(message)
 
 
@@ -314,8 +327,8 @@ def _removed(cls: type, name: str) -> str:
     )
 
 
-def _required(cls: type, name: str) -> str:
-    return f"stored objects of {cls.__qualname__} lack the new field '{name}': give it a default"
+def _lacking(cls: type, name: str) -> str:
+    return f"stored objects of {cls.__qualname__} lack the new field '{name}'"
 
 
 def _stand_in(cls: type, kind: int, reason: str) -> Origin:

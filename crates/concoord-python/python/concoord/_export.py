@@ -39,8 +39,8 @@ class Export:
         """The fields of classes that have their own format."""
         self.keys: list[list[Any]] = []
         """The keys of each dict and set that new code might compare differently."""
-        self.unordered: list[type] = []
-        """Classes whose objects are in sets by their address, which differs between replicas."""
+        self.unordered: list[list[Any]] = []
+        """The elements of each set whose order depends on addresses, and so on the replica."""
 
     def dumps(self) -> bytes:
         """Return the pickle."""
@@ -66,9 +66,25 @@ class Export:
         if len(value) > 1 and id(value) not in self._containers:
             self._containers[id(value)] = value
             self.keys.append(list(value))
-            if not isinstance(value, dict):
-                classes = set(map(type, value)) - PLAIN_KEYS
-                self.unordered += [cls for cls in classes if not is_hashed_by_fields(cls)]
+            if not isinstance(value, dict) and _is_hashed_by_address(self.keys[-1]):
+                self.unordered.append(self.keys[-1])
+
+
+def _is_hashed_by_address(keys: list[Any]) -> bool:
+    """Return whether an address may be part of the hash of any of these keys."""
+    # Fields that are not hashed may form cycles.
+    parts, seen = list(keys), {}
+    while parts:
+        part = parts.pop()
+        cls: Any = type(part)
+        if cls in PLAIN_KEYS or cls.__hash__ is None or id(part) in seen:
+            continue
+        if not is_hashed_by_fields(cls):
+            return True
+        seen[id(part)] = part
+        is_container = isinstance(part, (tuple, frozenset))
+        parts += part if is_container else [getattr(part, it, None) for it in fields_of(cls) or ()]
+    return False
 
 
 def _reducer_of(cls: Any) -> Callable[[Any], Any] | None:

@@ -18,8 +18,7 @@ import inspect
 import sys
 from typing import TYPE_CHECKING, Any, cast
 
-from concoord import _version, exception
-from concoord._fields import fields_of
+from concoord import exception
 from concoord._interface import main_module, module_name
 from concoord.exception import RemoteError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
@@ -176,11 +175,6 @@ def _instance(cls: type, kind: int, fields: dict[str, Any], others: dict[str, An
             object.__setattr__(instance, name, value)
         else:
             _add(instance, name, value)
-    # The sender, or the writer of a stored value, may have had an earlier version of the class.
-    if _modules is None or _version.current >= _version.V2:
-        for name, default in (fields_of(cast("Any", cls)) or {}).items():
-            if default is not None and not hasattr(instance, name):
-                object.__setattr__(instance, name, default(instance))
     return instance
 
 
