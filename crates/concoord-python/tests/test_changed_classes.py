@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import enum
 import itertools
 import random
 import sys
@@ -218,6 +217,8 @@ def test_plain_class_can_become_a_record_with_slots(upgrade) -> None:
     assert upgrade(old, "Item(price=3, name='tea')", new) == "Item(name='tea', price=3)"
     renamed = "@dataclass\nclass Item: cents: int = 0"
     assert "of Item have the field 'price'" in upgrade(old, "[Item(price=3), Item()]", renamed)
+    cached = f"{renamed}\nItem.price = functools.cached_property(lambda _: 0)"
+    assert upgrade(old, "Item(price=3)", cached, "self.data.price") == 3
     assert "of Item have the attribute 'note'" in upgrade(old, "Item(name=1, price=2, note=3)", new)
 
 
@@ -258,6 +259,8 @@ def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
     old = "@dataclass(eq=False)\nclass Item: n: int"
     new = f"{old}; id: Any = field(default_factory=uuid.uuid4)"
     assert "the default of Item.id is random" in upgrade(old, "{Item(1), Item(2)}", new)
+    assert "is random" in upgrade(old, "{('a', Item(1)), ('a', Item(2))}", new)
+    assert upgrade(old, "[Item(1), {KeyError, OSError}]", new, "len(self.data)") == 2
     assert upgrade(old, "{Item(1), Item(2)}", f"{old}; id: int = 0", "len(self.data)") == 2
 
 
@@ -287,21 +290,18 @@ def test_upgrade_and_restore_match_fields_by_name(cluster, tmp_path: Path) -> No
     assert {item(each) for each in cluster.addresses} == {"Item(price=3, name='tea', size=1)"}
 
 
-def test_map_finds_keys_and_fills_fields_after_an_edit(cluster, monkeypatch) -> None:
-    def edit(members: str, fields: list) -> tuple[type, type]:
+def test_map_finds_keys_after_their_fields_are_reordered(cluster, monkeypatch) -> None:
+    def key_class(*fields: str) -> type:
         module = types.ModuleType("edited")
         monkeypatch.setitem(sys.modules, "edited", module)
-        module.Kind = enum.Enum("Kind", members, module="edited")
         module.Key = dataclasses.make_dataclass("Key", fields, frozen=True)
         module.Key.__module__ = "edited"
-        return module.Kind, module.Key
+        return module.Key
 
     cluster.start("concoord.object.counter.Counter")
     with Map(cluster.bootstrap, name="edited") as stored:
-        kind, key = edit("A B", ["a", "b"])
-        stored.put(key(a=1, b=kind.A), key(a=2, b=3))
-        kind, key = edit("B A", ["b", "a"])
-        assert stored.get(key(a=1, b=kind.A)) == key(a=2, b=3)
-        assert stored.get(key(a=1, b=kind.B)) is None
-        _, key = edit("B A", ["a", "b", ("tags", tuple, dataclasses.field(default_factory=tuple))])
-        assert stored.values() == [key(a=2, b=3, tags=())]
+        key = key_class("a", "b")
+        stored.put(key(a=1, b=2), key(a=3, b=4))
+        key = key_class("b", "a")
+        assert stored.get(key(a=1, b=2)) == key(a=3, b=4)
+        assert stored.get(key(a=2, b=1)) is None

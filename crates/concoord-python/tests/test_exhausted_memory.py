@@ -98,7 +98,7 @@ def test_read_that_kills_the_replica_is_refused() -> None:
         assert supervisor.run(proxy.step) == 2
 
 
-def test_stops_during_the_replay_of_an_acknowledged_call_do_not_skip_it(tmp_path: Path) -> None:
+def test_acknowledged_call_is_not_skipped_after_stops_during_its_replay(tmp_path: Path) -> None:
     with durable(1) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
         [replica] = cluster.replicas
         record = replica._data / "lock.tmp"

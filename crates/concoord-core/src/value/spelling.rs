@@ -2,9 +2,9 @@
 //!
 //! Python writes each date, time and decimal in one way. Other clients have many, such as
 //! `2026-01-31T10:00:00.000Z`, and may repeat an element of a set. An edit of a program may reorder
-//! the fields of a dataclass, or renumber an enum. Values are stored and returned as they were
-//! written. The normal form only decides which of them are equal. So it is part of the protocol: a
-//! change needs a new version.
+//! the fields of a dataclass. Values are stored and returned as they were written. The normal form
+//! only decides which of them are equal. So it is part of the protocol: a change needs a new
+//! version.
 
 mod decimal;
 mod times;
@@ -122,8 +122,8 @@ fn write_elements(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueE
     Ok(())
 }
 
-/// Writes the fields of a dataclass in the order of their names, and a member of an enum without its
-/// value. Other kinds of instances equal a tuple or their value, and so keep both.
+/// Writes the fields of a dataclass in the order of their names. A named tuple equals a tuple, and
+/// so keeps its order.
 fn write_instance(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueError> {
     let start = from.position();
     from.array()?;
@@ -139,11 +139,6 @@ fn write_instance(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueE
     }
     if kind == Some(InstanceKind::Dataclass) {
         fields.sort();
-    } else if kind == Some(InstanceKind::Enum)
-        // A combination of flags may have no name.
-        && fields.first().is_some_and(|(_, name)| name.len() > 1)
-    {
-        fields.truncate(1);
     }
     vec_write(Encoder::new(&mut *to).map(fields.len() as u64));
     for (name, value) in fields {

@@ -62,9 +62,9 @@ fn spellings() -> Vec<(Value, Value)> {
     let delta = |days, seconds| Value::TimeDelta { days, seconds, microseconds: 0 };
     let tuple = |text| Value::Tuple(vec![Value::Int(1), at(text)]);
     let set = |texts: &[&str]| Value::FrozenSet(texts.iter().copied().map(at).collect());
-    let instance = |kind, fields: [(&str, Value); 2]| {
+    let dataclass = |fields: [(&str, Value); 2]| {
         Value::Instance(Box::new(crate::value::Instance {
-            kind,
+            kind: crate::value::InstanceKind::Dataclass,
             hashable: true,
             ordered: false,
             module: "shop".into(),
@@ -72,11 +72,6 @@ fn spellings() -> Vec<(Value, Value)> {
             fields: fields.map(|(name, value)| (name.into(), value)).into(),
             uncompared: vec![],
         }))
-    };
-    let dataclass = |fields| instance(crate::value::InstanceKind::Dataclass, fields);
-    let member = |value| {
-        let fields = [("name", "A".into()), ("value", Value::Int(value))];
-        instance(crate::value::InstanceKind::Enum, fields)
     };
     let earlier = "2026-01-31T09:00:00+00:00";
     vec![
@@ -88,8 +83,8 @@ fn spellings() -> Vec<(Value, Value)> {
         (delta(0, 90_000), delta(1, 3600)),
         (tuple(SHORT), tuple(PYTHON)),
         (
-            dataclass([("b", member(1)), ("a", at(SHORT))]),
-            dataclass([("a", at(PYTHON)), ("b", member(2))]),
+            dataclass([("b", Value::Int(1)), ("a", at(SHORT))]),
+            dataclass([("a", at(PYTHON)), ("b", Value::Int(1))]),
         ),
         (set(&[SHORT, earlier, JAVASCRIPT]), set(&[earlier, PYTHON])),
     ]
