@@ -169,7 +169,7 @@ def turn_over(depot, received: int, shipped: int) -> list[str]:
 
 
 def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Whoever unpacks the file then owns it."""
+    """The user who unpacks the file then owns it."""
     member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
     return member
 
