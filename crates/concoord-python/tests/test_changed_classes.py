@@ -219,6 +219,8 @@ def test_plain_class_can_become_a_record_with_slots(upgrade) -> None:
     assert "of Item have the field 'price'" in upgrade(old, "[Item(price=3), Item()]", renamed)
     cached = f"{renamed}\nItem.price = functools.cached_property(lambda _: 0)"
     assert upgrade(old, "Item(price=3)", cached, "self.data.price") == 3
+    hidden = f"{renamed}\nItem.price = property(lambda _: 0)"
+    assert "of Item have the field 'price'" in upgrade(old, "Item(price=3)", hidden)
     assert "of Item have the attribute 'note'" in upgrade(old, "Item(name=1, price=2, note=3)", new)
 
 
@@ -260,6 +262,10 @@ def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
     new = f"{old}; id: Any = field(default_factory=uuid.uuid4)"
     assert "the default of Item.id is random" in upgrade(old, "{Item(1), Item(2)}", new)
     assert "is random" in upgrade(old, "{('a', Item(1)), ('a', Item(2))}", new)
+    holder = "\nclass Holder:\n    def __init__(self, n): self.item = Item(n)"
+    detach = "self.data = [vars(each).pop('item') for each in self.data]"
+    data = "{Holder(1), Holder(2)}"
+    assert "is random" in upgrade(old + holder, data, new + holder, migration=detach)
     assert upgrade(old, "[Item(1), {KeyError, OSError}]", new, "len(self.data)") == 2
     assert upgrade(old, "{Item(1), Item(2)}", f"{old}; id: int = 0", "len(self.data)") == 2
 

@@ -21,7 +21,9 @@ from __future__ import annotations
 
 import enum
 import functools
-from types import MemberDescriptorType
+import gc
+import inspect
+from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _pickling
@@ -68,8 +70,8 @@ class _Findings:
         """For the name of each class, why some of its objects are stand-ins."""
         self.random_defaults: dict[type, str] = {}
         """For each class, a new field whose default has drawn random numbers."""
-        self.unordered: list[list[Any]] = []
-        """See `Export.unordered`."""
+        self.unordered: set[type] = set()
+        """The classes of objects that were loaded through a set without a fixed order."""
 
 
 _findings = _Findings()
@@ -86,15 +88,14 @@ def check(state: Callable[[], Any]) -> None:
     global _findings
     findings, _findings = _findings, _Findings()
 
-    def visit_unordered(value: Any) -> Any:
-        if field := findings.random_defaults.get(type(value)):
+    for cls, field in findings.random_defaults.items():
+        if cls in findings.unordered:
             message = (
-                f"the default of {type(value).__qualname__}.{field} is random, and replicas would "
-                "assign its values differently, since a set has these objects in no fixed order: "
-                f"use a constant default, and set the field in {MIGRATE}, in a sorted order"
+                f"the default of {cls.__qualname__}.{field} is random, and replicas would assign "
+                "its values differently, since a set has these objects in no fixed order: use a "
+                f"constant default, and set the field in {MIGRATE}, in a sorted order"
             )
             raise MigrationError(message)
-        return NotImplemented
 
     def visit(value: Any) -> Any:
         if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
@@ -103,10 +104,8 @@ def check(state: Callable[[], Any]) -> None:
             _check(value, findings.changes[type(value)])
         return NotImplemented
 
-    # Pickle visits exactly the objects that are stored.
-    if findings.random_defaults:
-        _pickling.dumps(findings.unordered, reducer_override=visit_unordered)
     if findings.changes or findings.stand_ins:
+        # Pickle visits exactly the objects that are stored.
         _pickling.dumps(state(), reducer_override=visit)
 
 
@@ -126,8 +125,20 @@ def load_export(
                 )
                 raise MigrationError(message)
             seen.add(key)
-    _findings.unordered = unordered
+    if _findings.without_defaults or _findings.random_defaults:
+        _findings.unordered = _classes_in(unordered)
     return state
+
+
+def _classes_in(value: Any) -> set[type]:
+    """Return the classes of all parts of a value. Pickle would fail for fields that are not set."""
+    parts, seen = [value], {}
+    while parts:
+        part = parts.pop()
+        if id(part) not in seen and not issubclass(type(part), (type, FunctionType, ModuleType)):
+            seen[id(part)] = type(part)
+            parts += gc.get_referents(part)
+    return set(seen.values())
 
 
 def _note_change(cls: type, change: Change) -> None:
@@ -221,8 +232,13 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
 
 
 def _unknown_to(cls: type, names: Iterable[str]) -> Names:
-    """Return the public names that the class does not define, as it does a cached property."""
-    return tuple(name for name in names if not name.startswith("_") and not hasattr(cls, name))
+    """Return the public names, except those of the cached properties of the class."""
+    return tuple(
+        name
+        for name in names
+        if not name.startswith("_")
+        and not isinstance(inspect.getattr_static(cls, name, None), functools.cached_property)
+    )
 
 
 def _values(form: Format, names: Names, state: Any) -> Values:
