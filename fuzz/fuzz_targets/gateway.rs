@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use concoord_core::value::Value;
+use concoord_protocol::value::Value;
 use concoord_gateway::{GatewayConfig, json, serve_stream};
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};

@@ -14,21 +14,22 @@ mod liveness;
 use std::fmt;
 use std::time::Duration;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::message::Answer;
+use concoord_protocol::view::{Cause, ClusterId, ForkPoint, Member, ReplicaId, View};
 use tracing::Level;
 
 use self::clock::Clock;
 pub(crate) use self::liveness::Liveness;
-use crate::address::Address;
-use crate::call::ConnectionId;
 use crate::durable::Snapshot;
 use crate::entry::Times;
 use crate::error::FatalError;
 use crate::events::{Action, Config, StopReason};
-use crate::protocol::{Answer, HealthProblem, PeerMessage};
+use crate::peer::{HealthProblem, PeerMessage};
 use crate::raft::{Consensus, Random, Timing};
 use crate::readiness::MissingVoters;
 use crate::state_machine::{Hosting, Machine, State};
-use crate::view::{Cause, ClusterId, ForkPoint, Member, ReplicaId, View};
 
 /// The life cycle of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,12 +7,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::code::Code;
-use crate::entry::EntryText;
-use crate::version::Version;
-use crate::view::{Change, ReplicaId, View};
 use bytes::Bytes;
+use concoord_protocol::code::Code;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Change, ReplicaId, View};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use crate::entry::EntryText;
 
 /// A record of the log on disk. Its kind defines what the other fields mean.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,12 +5,11 @@
 
 use std::fmt;
 
+use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, SessionId};
+use concoord_protocol::code::{UpgradeError, UpgradeId};
+use concoord_protocol::limits::ENTRY_FULL_BYTES;
+use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
-
-use crate::call::{Call, CallId, ConnectionId, Origin, SessionId};
-use crate::code::{UpgradeError, UpgradeId};
-use crate::limits::ENTRY_FULL_BYTES;
-use crate::view::ReplicaId;
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,10 @@
 
 #![expect(missing_docs, reason = "the text of each variant describes it")]
 
-use serde::{Deserialize, Serialize};
+use concoord_protocol::address::Address;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::version::UnsupportedVersion;
 use thiserror::Error;
-
-use crate::address::Address;
-use crate::version::UnsupportedVersion;
 
 /// Why a replica can't start or continue.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -76,16 +75,4 @@ pub enum ReplayError {
     InvalidChange(u64, postcard::Error),
     #[error("a view can't be read: {0}")]
     InvalidView(postcard::Error),
-}
-
-/// An error that the worker, the disk or a peer has reported. The core passes the text on, and
-/// bases no decision on it.
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-#[error("{0}")]
-pub struct ExternalError(String);
-
-impl<T: Into<String>> From<T> for ExternalError {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
 }

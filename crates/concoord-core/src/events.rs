@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{ConnectionId, Origin};
+use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{Answer, HostedCall, Purpose, Request, StepProgress, Welcome};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 
-use crate::address::Address;
-use crate::call::{ConnectionId, Origin};
-use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Persist, Snapshot};
-use crate::error::{ExternalError, FatalError};
-use crate::protocol::{Answer, HostedCall, PeerMessage, Purpose, Request, StepProgress, Welcome};
-use crate::snapshot::SnapshotMetadata;
-use crate::version::Version;
-use crate::view::{ClusterId, Member, Process, ReplicaId, View};
+use crate::error::FatalError;
+use crate::peer::PeerMessage;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -31,7 +33,7 @@ pub struct Config {
     /// The seed of all random numbers of this replica.
     pub seed: u64,
     /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
-    /// and all replicas derive [session passwords](crate::call::SessionPassword) from them.
+    /// and all replicas derive [session passwords](concoord_protocol::call::SessionPassword) from them.
     pub session_secret: [u8; 32],
     /// The interval of [`Event::Tick`].
     pub tick: Duration,
@@ -136,12 +138,12 @@ pub enum Action {
     /// Send this to a client, if it is still connected.
     Answer(ConnectionId, Answer),
     /// Report with [`Event::Drained`] when this connection has taken everything that was sent.
-    /// Close it if it takes nothing for [`UNREAD_TIMEOUT`](crate::limits::UNREAD_TIMEOUT).
+    /// Close it if it takes nothing for [`UNREAD_TIMEOUT`](concoord_protocol::limits::UNREAD_TIMEOUT).
     Drain(ConnectionId),
     /// Close the connection of a client that exceeds its limits or must use another replica.
     Disconnect(ConnectionId),
     /// Persist this data, and confirm it with [`Event::Persisted`]. Only
-    /// [durable](crate::view::Member::durable) replicas return this.
+    /// [durable](concoord_protocol::view::Member::durable) replicas return this.
     Persist(Persist),
     /// Persist this snapshot, and confirm it with [`Event::Saved`]. Then the log that it replaces
     /// may be deleted. Other data may be persisted meanwhile.
@@ -203,7 +205,7 @@ impl fmt::Display for StopReason {
     }
 }
 
-/// A request to the worker. [`ToWorker`](crate::protocol::ToWorker) describes the requests of the same
+/// A request to the worker. [`ToWorker`](concoord_protocol::message::ToWorker) describes the requests of the same
 /// name. The server itself handles `Skip` and `Code`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "see ToWorker")]
@@ -225,7 +227,7 @@ pub enum WorkerAction {
     Restore(Bytes),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.
-    /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](crate::call::Refusal::ObjectCrashed)
+    /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
     /// for it.
     Skip(u64),
     Code(CodeAction),

@@ -16,21 +16,21 @@ mod worker_lag;
 
 use std::time::Duration;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::call::CallId;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
 use self::crashes::{CrashVerdict, Crashes};
 use self::divergence::Divergence;
 use self::worker_lag::WorkerLag;
-use crate::address::Address;
 use crate::base::{Base, Phase, RejoinReason};
-use crate::call::CallId;
-use crate::error::ExternalError;
 use crate::events::Action;
-use crate::limits::UNFINISHED_BYTES_MAX;
-use crate::protocol::{DivergenceMessage, HealthProblem, PeerMessage};
+use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::readiness::{NotReady, Problem};
 use crate::state_machine::AnswerHash;
-use crate::view::{ReplicaId, Role, View};
 use crate::witness;
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.

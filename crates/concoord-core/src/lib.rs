@@ -11,21 +11,16 @@
 //! [`replica::Action`]. So tests can simulate whole clusters, and repeat a simulation from its
 //! seed.
 
-pub mod address;
 mod base;
-pub mod call;
-pub mod code;
 pub mod durable;
 pub mod entry;
 pub mod error;
 mod events;
-pub mod fingerprint;
 mod health;
-pub mod limits;
 mod membership;
 pub mod object;
 pub mod objects;
-pub mod protocol;
+pub mod peer;
 pub mod raft;
 mod readiness;
 pub mod replica;
@@ -35,8 +30,5 @@ pub mod snapshot;
 mod snapshots;
 mod state_machine;
 mod upgrades;
-pub mod value;
-pub mod version;
-pub mod view;
 pub mod wal;
 mod witness;

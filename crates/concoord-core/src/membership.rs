@@ -104,6 +104,14 @@ mod welcome;
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::limits::MEMBERS_MAX;
+use concoord_protocol::message::{
+    AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, Purpose, Welcome,
+};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Cause, Change, Member, Process, ReplicaId, Role, View};
 use tracing::Level;
 
 use self::admin::{AdminRequests, OpenRequest, RequestProgress};
@@ -113,18 +121,11 @@ use self::founding::Founding;
 use self::notices::Notices;
 use self::persisted_views::PersistedViews;
 use self::welcome::HelloFacts;
-use crate::address::Address;
 use crate::base::{Base, Phase};
-use crate::call::ConnectionId;
 use crate::error::FatalError;
 use crate::events::{Action, Contact, StopReason};
-use crate::limits::MEMBERS_MAX;
-use crate::protocol::{
-    AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, PeerMessage, Purpose, Welcome,
-};
+use crate::peer::PeerMessage;
 use crate::readiness::NotReady;
-use crate::version::Version;
-use crate::view::{Cause, Change, Member, Process, ReplicaId, Role, View};
 use crate::witness;
 
 /// Ticks between two requests to join or to leave.

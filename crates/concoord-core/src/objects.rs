@@ -10,10 +10,9 @@
 //! | `stored_value`, `order`, `repr` | values: stored, as keys, compared and printed as in Python |
 //! | `table`, `page` | dictionaries whose entries may belong to sessions, read page by page |
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use concoord_protocol::interface::Interface;
 
-use crate::object::{Interface, Object, read_classes};
+use crate::object::Object;
 
 pub mod atomicreference;
 pub mod barrier;
@@ -72,24 +71,9 @@ pub fn built_in(class: &str) -> Option<Box<dyn Object>> {
     })
 }
 
-/// The interfaces of the built-in classes, by their dotted names.
-static INTERFACES: LazyLock<BTreeMap<String, Interface>> =
-    LazyLock::new(|| read_classes(include_str!("objects/built_in.pyi")));
-
-/// Returns the interface of a built-in class; `None` if there is no such class.
-#[must_use]
-pub fn interface(class: &str) -> Option<&'static Interface> {
-    INTERFACES.get(class)
-}
-
 /// Returns the interface of a class of this module.
 fn interface_of(class: &str) -> &'static Interface {
-    interface(class).expect("`built_in.pyi` declares all classes")
-}
-
-/// Returns the dotted names of the built-in classes, as `concoord replica -o` takes them.
-pub fn class_names() -> impl Iterator<Item = &'static str> {
-    INTERFACES.keys().map(String::as_str)
+    concoord_protocol::builtin::interface(class).expect("`built_in.pyi` declares all classes")
 }
 
 #[cfg(test)]

@@ -51,6 +51,8 @@ mod snapshot_offers;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_protocol::limits::ENTRY_FULL_BYTES;
+use concoord_protocol::view::{Change, ReplicaId, View};
 use raft_rs::eraftpb::{ConfState, Entry, Message, MessageType};
 use raft_rs::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
 
@@ -65,8 +67,6 @@ pub(crate) use self::random::Random;
 use self::snapshot_offers::members_of;
 pub(crate) use self::snapshot_offers::{Audience, SnapshotPosition};
 use crate::durable::{Persist, Record, RecordKind, Snapshot};
-use crate::limits::ENTRY_FULL_BYTES;
-use crate::view::{Change, ReplicaId, View};
 
 /// The log of a cluster starts after the entry with this index. It is not 0, so that every new
 /// member needs a snapshot: no entry contains the first member.

@@ -5,9 +5,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::address::Address;
-use crate::error::ExternalError;
-use crate::protocol::HealthProblem;
+use concoord_protocol::address::Address;
+use concoord_protocol::error::ExternalError;
+
+use crate::peer::HealthProblem;
 
 /// Why a replica answers no calls now. [`Health`](crate::health::Health) finds out. Other components
 /// get it as `not_ready`; `None` means that calls are answered.

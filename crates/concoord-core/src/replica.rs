@@ -29,21 +29,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::address::Address;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{Access, Call, ConnectionId};
+use concoord_protocol::code::{Code, UpgradeId};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::{
+    AdminRequest, Answer, ClientHello, HostedCall, PeerHello, Purpose, Request, Status,
+    StepProgress, Welcome,
+};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Cause, Change, Member, ReplicaId, View};
+
 use crate::base::{Base, Phase, RejoinReason};
-use crate::call::{Access, Call, ConnectionId};
-use crate::code::{Code, UpgradeId};
 use crate::durable::{Persist, Recovered, Snapshot};
 use crate::entry::{Command, Times, unpack};
-use crate::error::{ExternalError, FatalError, RestoreError};
+use crate::error::{FatalError, RestoreError};
 pub use crate::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
 use crate::health::{Health, Remedy};
 use crate::membership::{Membership, Solo};
-use crate::object::Interface;
-use crate::protocol::{
-    AdminRequest, Answer, ClientHello, HostedCall, PeerHello, PeerMessage, Purpose, Request,
-    Status, StepProgress, Welcome,
-};
+use crate::peer::PeerMessage;
 use crate::raft::{Committed, Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
 use crate::readiness::{NotReady, text};
 use crate::requests::{Requests, Room};
@@ -51,8 +56,6 @@ use crate::snapshots::Snapshots;
 pub use crate::state_machine::Hosting;
 use crate::state_machine::{Effect, Machine};
 use crate::upgrades::Upgrades;
-use crate::version::Version;
-use crate::view::{Cause, Change, Member, ReplicaId, View};
 use crate::witness;
 
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.

@@ -49,6 +49,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::call::{
+    Call, CallId, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId,
+};
+use concoord_protocol::interface::is_callable;
+use concoord_protocol::limits::{
+    ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
+    SESSION_IDLE_REPLY_BYTES,
+};
+use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
+use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
 use self::connections::{Connections, OverLimit};
@@ -58,19 +68,12 @@ use self::reads::{Read, ReadKind, Reads};
 use self::replies::Replies;
 use self::session_activity::SessionActivity;
 use crate::base::Base;
-use crate::call::{Call, CallId, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId};
 use crate::entry::{Command, in_parts, pack};
 use crate::events::{Action, WorkerAction};
-use crate::limits::{
-    ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
-    SESSION_IDLE_REPLY_BYTES,
-};
-use crate::object::is_callable;
-use crate::protocol::{Answer, ClientHello, PeerMessage, Request, Welcome};
+use crate::peer::PeerMessage;
 use crate::readiness::{NotReady, text};
 use crate::session::Sessions;
 use crate::state_machine::{Effect, Ending, Machine, is_meta, unknown};
-use crate::view::ReplicaId;
 
 /// How long a durable leader collects calls while an entry is uncommitted. It is longer than disks
 /// and network of one site take, and short compared to a round trip between continents.

@@ -61,13 +61,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
-use crate::call::{Call, Origin, Outcome, Refusal, SessionId};
-use crate::limits::{
+use concoord_protocol::call::{Call, Origin, Outcome, Refusal, SessionId};
+use concoord_protocol::limits::{
     CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
     SESSION_REPLY_BYTES_MAX, SESSIONS_MAX,
 };
+use serde::{Deserialize, Serialize};
 
 /// The upper 32 bits of a session id are the recovery epoch in which the session was opened. A
 /// replica that continues alone may lack sessions that the others have opened. With a higher epoch,
@@ -465,9 +464,9 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use concoord_protocol::limits::RESULT_BYTES_MAX;
 
     use super::*;
-    use crate::limits::RESULT_BYTES_MAX;
 
     fn call(session: SessionId, sequence: u64, acked: u64) -> Call {
         Call { session, sequence, acked, method: "increment".into(), ..Call::default() }

@@ -26,11 +26,11 @@
 use std::io::{self, Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use concoord_protocol::limits::SNAPSHOT_METADATA_BYTES_MAX;
+use concoord_protocol::message::{SnapshotHeader, SnapshotMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::durable::{Digest, Snapshot};
-use crate::limits::SNAPSHOT_METADATA_BYTES_MAX;
-use crate::view::ClusterId;
 
 /// The version of the format.
 pub const VERSION: u32 = 2;
@@ -45,42 +45,6 @@ const MAGIC: [u8; 8] = *b"CCRDSNAP";
 
 /// Bytes of a part; the last part of the state and that of the object may be shorter.
 const PART_BYTES: usize = 1 << 20;
-
-/// Describes the origin of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotMetadata {
-    /// The class of the object that the cluster was started with.
-    pub class: String,
-    /// The cluster, if the writer knew it.
-    pub cluster: Option<ClusterId>,
-    /// The recovery epoch of the cluster.
-    pub recovery_epoch: u64,
-    /// The time of writing, milliseconds since 1970.
-    pub written_ms: u64,
-}
-
-/// Identifies a snapshot during its transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotHeader {
-    /// The index of the last entry that the snapshot includes.
-    pub index: u64,
-    /// The term of that entry.
-    pub term: u64,
-    /// Bytes of [`Snapshot::state`](crate::durable::Snapshot::state).
-    pub state: u64,
-    /// Bytes of [`Snapshot::object`](crate::durable::Snapshot::object).
-    pub object: Option<u64>,
-    /// [`Snapshot::digest`](crate::durable::Snapshot::digest).
-    pub digest: u64,
-}
-
-impl SnapshotHeader {
-    /// Returns the size of the snapshot in bytes; `None` if the number overflows.
-    #[must_use]
-    pub fn bytes(&self) -> Option<u64> {
-        self.state.checked_add(self.object.unwrap_or(0))
-    }
-}
 
 /// The fields of the header.
 #[derive(Serialize, Deserialize)]
@@ -379,6 +343,8 @@ impl<R: Read> Source<'_, R> {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::view::ClusterId;
+
     use super::*;
 
     fn metadata() -> SnapshotMetadata {

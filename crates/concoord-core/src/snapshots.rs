@@ -45,22 +45,22 @@ mod witness_log;
 use std::time::Duration;
 
 use bytes::Bytes;
-
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::limits::CHECKPOINT_LOG_BYTES;
+use concoord_protocol::message::Answer;
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::view::Change;
 use tracing::Level;
 
 use self::witness_log::WitnessLog;
 use crate::base::Base;
-use crate::call::ConnectionId;
 use crate::durable::{Persist, Record, Snapshot};
 use crate::entry::Command;
-use crate::error::{ExternalError, RestoreError};
+use crate::error::RestoreError;
 use crate::events::{Action, WorkerAction};
-use crate::limits::CHECKPOINT_LOG_BYTES;
-use crate::protocol::Answer;
 use crate::raft::{Audience, SnapshotPosition};
-use crate::snapshot::SnapshotMetadata;
 use crate::state_machine::{CapturedState, State};
-use crate::view::Change;
 use crate::wal::BLOCK;
 
 /// Maximum concurrent backups. Further clients must try again.

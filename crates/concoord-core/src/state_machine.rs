@@ -26,6 +26,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_protocol::call::{
+    Call, CallId, ConnectionId, ObjectName, Outcome, Refusal, SessionId,
+};
+use concoord_protocol::code::{Code, UpgradeError};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::{CANCEL, HostedCall, LOST, REMOVE, STEPS, StepProgress, WAKE};
+use concoord_protocol::view::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::answer_hash::AnswerHash;
@@ -33,16 +40,11 @@ use self::directory::Place;
 pub(crate) use self::directory::{ObjectId, is_meta};
 use self::native::BuiltIns;
 pub(crate) use self::state::{CapturedState, State};
-use crate::call::{Call, CallId, ConnectionId, ObjectName, Outcome, Refusal, SessionId};
-use crate::code::{Code, UpgradeError};
 use crate::durable::Snapshot;
 use crate::entry::{Command, Times};
 use crate::error::RestoreError;
-use crate::object::{Interface, Object, Step};
-use crate::objects;
-use crate::protocol::{CANCEL, HostedCall, LOST, REMOVE, STEPS, StepProgress, WAKE};
+use crate::object::{Object, Step};
 use crate::session::{Admission, CallStatus};
-use crate::view::{ReplicaId, View};
 
 /// The default object of a cluster, and the classes of its worker.
 pub struct Hosting {
@@ -177,7 +179,7 @@ impl Machine {
             return Some(&self.interface);
         }
         let hosted = self.code().interfaces.iter().find(|interface| interface.class == class);
-        hosted.or_else(|| objects::interface(class))
+        hosted.or_else(|| concoord_protocol::builtin::interface(class))
     }
 
     /// Sets the times of the entry that is about to be applied. They never decrease: the leader

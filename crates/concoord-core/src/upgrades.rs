@@ -12,7 +12,7 @@
 //! decision. Below, *commit* means that decision, not the commit of an entry in Raft. A *step* is
 //! one operation on an object: a call, a timer that fires, or the end of a session.
 //!
-//! 1. An operator calls [`UPGRADE`](crate::protocol::UPGRADE) with the new code. Once the call is
+//! 1. An operator calls [`UPGRADE`](concoord_protocol::message::UPGRADE) with the new code. Once the call is
 //!    applied, the upgrade is *pending*. Replicas still apply entries, but the state machine queues
 //!    (*defers*) all steps of hosted objects. Reads of these objects wait, too. Built-in objects
 //!    and sessions continue.
@@ -59,13 +59,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::code::{UpgradeError, UpgradeId};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::{PeerHello, Welcome};
+use concoord_protocol::view::{ReplicaId, Role};
+
 use crate::base::{Base, Phase};
-use crate::code::{UpgradeError, UpgradeId};
 use crate::entry::Command;
-use crate::error::ExternalError;
 use crate::events::CodeAction;
-use crate::protocol::{PeerHello, PeerMessage, Welcome};
-use crate::view::{ReplicaId, Role};
+use crate::peer::PeerMessage;
 
 #[derive(Default)]
 pub(crate) struct Upgrades {

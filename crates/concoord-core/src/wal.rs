@@ -57,10 +57,11 @@ mod writer;
 
 use std::fmt;
 
+use concoord_protocol::view::ReplicaId;
+
 pub use self::layout::BLOCK;
 pub use self::scan::{End, Log, Scan, ScanError, Void};
 pub use self::writer::{Next, WalWriter};
-use crate::view::ReplicaId;
 
 /// The version of the format.
 pub const VERSION: u32 = 1;

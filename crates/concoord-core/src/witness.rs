@@ -41,12 +41,12 @@
 
 use std::time::Duration;
 
+use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
 use crate::base::Base;
-use crate::protocol::PeerMessage;
+use crate::peer::PeerMessage;
 use crate::readiness::LeadingWitness;
-use crate::view::ReplicaId;
 
 /// How often a witness reports that it leads because it can't transfer leadership.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);

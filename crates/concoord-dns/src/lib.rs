@@ -17,10 +17,9 @@ mod server;
 mod sockets;
 mod zone;
 
-use concoord_core::protocol::Status;
-use concoord_core::view::{ReplicaId, View};
-
 pub use answer::{Transport, respond};
+use concoord_protocol::message::Status;
+use concoord_protocol::view::{ReplicaId, View};
 pub use server::{DnsSpec, start};
 pub use sockets::{BindError, DnsSockets};
 pub use zone::{Record, Zone, parse_domain};

@@ -17,7 +17,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use concoord_core::view::{Member, ReplicaId, View};
+use concoord_protocol::view::{Member, ReplicaId, View};
 use domain::base::iana::{Class, Rtype};
 use domain::base::name::ToName;
 use domain::base::zonefile_fmt::{DisplayKind, ZonefileFmt};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, ObjectName, Value};
-use concoord_core::object::{CREATE, is_callable};
-use concoord_core::objects::{group_membership, lock, lockingqueue, map};
+use concoord_protocol::builtin;
+use concoord_protocol::interface::{CREATE, is_callable};
 use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -114,15 +114,15 @@ pub(crate) fn always_needs_session(object: &ObjectName, method: &str) -> bool {
     concoord::acquires(object, method)
         || matches!(
             (object.class.as_str(), method),
-            (lockingqueue::CLASS, "get")
-                | (group_membership::CLASS, "join")
-                | (lock::CLASS | lock::REENTRANT, "release")
+            (builtin::LOCKING_QUEUE, "get")
+                | (builtin::MEMBERSHIP, "join")
+                | (builtin::LOCK | builtin::RLOCK, "release")
         )
 }
 
 /// Whether the call creates an entry of a `Map` that ends with its session.
 fn is_ephemeral(interface: &Interface, method: &str, arguments: &Arguments) -> bool {
-    let Some(method) = interface.method(method).filter(|_| interface.class == map::CLASS) else {
+    let Some(method) = interface.method(method).filter(|_| interface.class == builtin::MAP) else {
         return false;
     };
     let bound = method.bind("", arguments).unwrap_or_default();

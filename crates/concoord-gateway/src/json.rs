@@ -11,8 +11,10 @@ mod output;
 
 use std::str::FromStr;
 
-use concoord_core::limits::VALUE_DEPTH_MAX;
-use concoord_core::value::{Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value};
+use concoord_protocol::limits::VALUE_DEPTH_MAX;
+use concoord_protocol::value::{
+    Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value,
+};
 use num_bigint::BigInt;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value as Json};

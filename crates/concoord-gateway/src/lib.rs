@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_auth::Token;
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 
 pub use self::connections::{Certificate, CertificateError, serve, serve_stream};
 

@@ -1,7 +1,7 @@
 //! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
 
 use concoord::{Interface, Method, ObjectName, Parameter, ParameterKind};
-use concoord_core::object::is_callable;
+use concoord_protocol::interface::is_callable;
 use serde_json::{Map, Value as Json, json};
 
 use crate::calls::always_needs_session;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use concoord::tokio::status_of;
 use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Status, Value};
-use concoord_core::objects;
-use concoord_core::protocol::{DESCRIBE, HELD, LIST};
-use concoord_core::view::{Member, Role};
+use concoord_protocol::builtin;
+use concoord_protocol::message::{DESCRIBE, HELD, LIST};
+use concoord_protocol::view::{Member, Role};
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_local;
 
@@ -116,7 +116,7 @@ pub(crate) async fn describe(
         description => to_json(&description?),
     };
     // Prefer the length of a built-in collection: its `__str__` may list millions of items.
-    let is_built_in = objects::interface(&interface.class).is_some();
+    let is_built_in = builtin::interface(&interface.class).is_some();
     let methods = if is_built_in { ["__len__", "__str__"] } else { ["__str__", "__repr__"] };
     let mut state = None;
     if let Some(method) = methods.into_iter().find(|method| interface.is_read_only(method)) {

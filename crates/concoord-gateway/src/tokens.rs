@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options};
 use concoord_auth::{TOKEN_BYTES_MAX, Token};
-use concoord_core::call::Origin;
-use concoord_core::code::Code;
-use concoord_core::objects;
-use concoord_core::protocol::GET_INTERFACES;
-use concoord_core::view::ClusterId;
+use concoord_protocol::builtin;
+use concoord_protocol::call::Origin;
+use concoord_protocol::code::Code;
+use concoord_protocol::message::GET_INTERFACES;
+use concoord_protocol::view::ClusterId;
 use hyper::http::request::Parts;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -158,7 +158,7 @@ impl Classes {
 
     /// Returns all classes, the hosted ones first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Interface> {
-        let built_in = objects::class_names().filter_map(objects::interface);
+        let built_in = builtin::class_names().filter_map(builtin::interface);
         self.0.iter().chain(built_in.map(|interface| -> &Interface { interface }))
     }
 

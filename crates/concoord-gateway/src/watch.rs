@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
-use concoord_core::protocol::WATCH;
+use concoord_protocol::message::WATCH;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;

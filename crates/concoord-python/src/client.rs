@@ -10,7 +10,7 @@ use concoord::{
     CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall, Refusal,
     ResourceKind, SessionHealth, SessionState,
 };
-use concoord_core::object::INIT;
+use concoord_protocol::interface::INIT;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};

@@ -1,6 +1,6 @@
 //! Converts interfaces to the tuples of `concoord._interface`, and back.
 
-use concoord_core::object::{Interface, Method, Parameter, ParameterKind};
+use concoord_protocol::interface::{Interface, Method, Parameter, ParameterKind};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

@@ -54,9 +54,9 @@ mod _concoord {
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
         module.add("IS_PORTABLE", concoord_os::IS_PORTABLE)?;
         module.add("OPEN_FILES_FOLDER", concoord_os::OPEN_FILES_FOLDER)?;
-        module.add("SOURCE_BYTES_MAX", concoord_core::limits::SOURCE_BYTES_MAX)?;
-        module.add("FINGERPRINT_BYTES_MAX", concoord_core::limits::FINGERPRINT_BYTES_MAX)?;
-        let special = PyTuple::new(module.py(), concoord_core::object::SPECIAL_METHODS)?;
+        module.add("SOURCE_BYTES_MAX", concoord_protocol::limits::SOURCE_BYTES_MAX)?;
+        module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
+        let special = PyTuple::new(module.py(), concoord_protocol::interface::SPECIAL_METHODS)?;
         module.add("SPECIAL_METHODS", special)
     }
 }

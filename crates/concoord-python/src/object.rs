@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use concoord_core::call::{CallId, SessionId};
 use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
 use concoord_core::objects;
-use concoord_core::value::{Arguments, Exception, Value};
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::value::{Arguments, Exception, Value};
 use pyo3::exceptions::{PyAttributeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};

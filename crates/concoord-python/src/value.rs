@@ -14,9 +14,9 @@ mod raised;
 mod unencodable;
 
 use bytes::Bytes;
-use concoord_core::limits::{ARGUMENT_BYTES_MAX, RESULT_BYTES_MAX};
-use concoord_core::value::{Arguments, Collection, SizeLimit, Value};
-use concoord_core::version::Version;
+use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, RESULT_BYTES_MAX};
+use concoord_protocol::value::{Arguments, Collection, SizeLimit, Value};
+use concoord_protocol::version::Version;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;

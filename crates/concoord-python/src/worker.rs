@@ -14,16 +14,16 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
-use concoord_core::code::{Code, Sources};
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::object::CREATE;
-use concoord_core::protocol::{
+use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::code::{Code, Sources};
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::interface::CREATE;
+use concoord_protocol::message::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, STEPS, StepProgress, ToWorker, WAKE,
     Written, read_message, take_frame, write_frame,
 };
-use concoord_core::value::Arguments;
-use concoord_core::version::Version;
+use concoord_protocol::value::Arguments;
+use concoord_protocol::version::Version;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

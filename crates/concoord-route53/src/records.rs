@@ -133,7 +133,7 @@ impl fmt::Display for Change {
 pub(crate) struct RecordsVersion {
     pub(crate) cluster: String,
     recovery_epoch: u64,
-    /// See [`ForkPoint`](concoord_core::view::ForkPoint).
+    /// See [`ForkPoint`](concoord_protocol::view::ForkPoint).
     fork: String,
     view: u64,
     term: u64,
@@ -340,7 +340,7 @@ fn is_owned(domain: &str, name: &str, kind: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
+    use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
     use quick_xml::{de, se};
 
     use super::*;

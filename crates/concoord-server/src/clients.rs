@@ -10,16 +10,16 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use concoord_auth::Identity;
-use concoord_core::call::{Access, Call, ConnectionId};
 use concoord_core::durable::Snapshot;
-use concoord_core::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
-use concoord_core::protocol::{
+use concoord_core::replica::Event;
+use concoord_protocol::call::{Access, Call, ConnectionId};
+use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{
     AdminResponse, Answer, ClientHello, FrameError, KeyChange, Request, Status, Welcome,
     read_message,
 };
-use concoord_core::replica::Event;
-use concoord_core::snapshot::SnapshotMetadata;
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::value::{Arguments, Value};
 
 use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
 use crate::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};

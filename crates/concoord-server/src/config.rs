@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_auth::Credentials;
-use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
-use concoord_core::limits;
 use concoord_core::objects;
-use concoord_core::snapshot::SnapshotMetadata;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits;
+use concoord_protocol::message::SnapshotMetadata;
 
 /// Interval between two ticks, by which the replica measures time.
 pub(crate) const TICK: Duration = Duration::from_millis(20);

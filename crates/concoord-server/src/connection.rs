@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use concoord_auth::Channel;
-use concoord_core::limits::{
+use concoord_protocol::limits::{
     FRAME_BYTES_PER_SECOND_MIN, FRAME_TIMEOUT, PEER_UNREAD_BYTES_MAX, SMALL_FRAME_BYTES,
     UNREAD_BYTES_MAX, UNREAD_TIMEOUT,
 };
-use concoord_core::protocol::{FrameError, HEADER_BYTES, announced, take_frame, write_frame};
+use concoord_protocol::message::{FrameError, HEADER_BYTES, announced, take_frame, write_frame};
 use serde::Serialize;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;

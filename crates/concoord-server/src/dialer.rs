@@ -9,9 +9,9 @@ use std::time::Duration;
 use concoord::tokio::resolve;
 use concoord::transport::open_unix_socket;
 use concoord_auth::{Channel, ClusterKey, Identity, Token};
-use concoord_core::address::Address;
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{Hello, PREAMBLE, Purpose, Welcome, read_message};
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{Hello, PREAMBLE, Purpose, Welcome, read_message};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 

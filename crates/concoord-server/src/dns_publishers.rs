@@ -7,10 +7,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use concoord_core::address::Address;
-use concoord_core::protocol::Status;
-use concoord_core::view::View;
 use concoord_dns::ClusterState;
+use concoord_protocol::address::Address;
+use concoord_protocol::message::Status;
+use concoord_protocol::view::View;
 use tokio::sync::watch;
 
 use crate::config::ReplicaConfig;

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_auth::KeyFileError;
-use concoord_core::address::Address;
-use concoord_core::code::Code;
 use concoord_core::durable::Recovered;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
-use concoord_core::view::{Member, ReplicaId, Role, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::code::Code;
+use concoord_protocol::view::{Member, ReplicaId, Role, View};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};

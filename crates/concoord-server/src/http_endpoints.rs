@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::protocol::Status;
+use concoord_protocol::message::Status;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue};
@@ -141,7 +141,7 @@ fn text(code: StatusCode, body: impl Into<Bytes>) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
+    use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
 
     use super::*;
 

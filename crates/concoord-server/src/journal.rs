@@ -37,10 +37,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{Outcome, Refusal};
-use concoord_core::protocol::{FromWorker, StepProgress, ToWorker};
 use concoord_core::replica::{Event, WorkerAction};
-use concoord_core::version::Version;
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::{FromWorker, StepProgress, ToWorker};
+use concoord_protocol::version::Version;
 use tokio::sync::oneshot;
 
 pub(crate) use self::crash_record::CrashRecord;
@@ -137,7 +137,7 @@ enum Awaited {
 #[derive(Debug)]
 pub(crate) struct SavedState {
     pub(crate) bytes: Bytes,
-    /// See [`concoord_core::protocol::Written::has_sets`].
+    /// See [`concoord_protocol::message::Written::has_sets`].
     pub(crate) has_sets: bool,
 }
 

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use concoord::transport::listen_on_same_host;
 use concoord_auth::{Channel, Identity};
-use concoord_core::address::Address;
-use concoord_core::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
-use concoord_core::protocol::{Hello, PREAMBLE, Welcome, read_message};
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
+use concoord_protocol::message::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener};

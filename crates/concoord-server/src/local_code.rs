@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::code::Code;
 use concoord_core::durable::Snapshot;
-use concoord_core::object::Interface;
 use concoord_core::objects;
 use concoord_core::replica::Hosting;
-use concoord_core::version::Version;
+use concoord_protocol::code::Code;
+use concoord_protocol::interface::Interface;
+use concoord_protocol::version::Version;
 
 use crate::config::{Backup, FieldMatching, ObjectSpec};
 use crate::inbox::Inbox;

@@ -12,11 +12,11 @@ use std::fs;
 use std::rc::Rc;
 use std::time::Instant;
 
-use concoord_core::call::Call;
-use concoord_core::limits::CONNECTION_CALLS_MAX;
-use concoord_core::protocol::Status;
 use concoord_core::replica::{Action, Event, WorkerAction};
-use concoord_core::view::RemovalReason;
+use concoord_protocol::call::Call;
+use concoord_protocol::limits::CONNECTION_CALLS_MAX;
+use concoord_protocol::message::Status;
+use concoord_protocol::view::RemovalReason;
 use rustix::time::{ClockId, clock_gettime};
 
 use self::exposition::Exposition;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 
 /// Resolves an address. Returns `None` unless all its IP addresses belong to this host. If a name
 /// has IPv4 addresses, its IPv6 addresses are ignored. This blocks while the C library looks up a

@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
-use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
-use concoord_core::protocol::{FrameError, PeerHello, PeerMessage, Purpose, Welcome, read_message};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Contact, Event};
-use concoord_core::view::ReplicaId;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
+use concoord_protocol::message::{FrameError, PeerHello, Purpose, Welcome, read_message};
+use concoord_protocol::view::ReplicaId;
 
 use crate::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::dialer::{DialError, Dialer, REDIAL};

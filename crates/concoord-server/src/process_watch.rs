@@ -12,8 +12,8 @@ use std::io;
 use std::time::Duration;
 
 use concoord_core::replica::Event;
-use concoord_core::view::{Process, ReplicaId};
 use concoord_os::{ProcessIdentity, own_identity, watch_exit};
+use concoord_protocol::view::{Process, ReplicaId};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 

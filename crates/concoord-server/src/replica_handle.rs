@@ -6,10 +6,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use concoord_core::call::{Access, Call};
-use concoord_core::object::Interface;
-use concoord_core::protocol::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_core::replica::Replica;
+use concoord_protocol::call::{Access, Call};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use jiff::Timestamp;
 
 use crate::date::timestamp;

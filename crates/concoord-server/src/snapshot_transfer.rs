@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use std::{io, iter};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
-use concoord_core::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, HELLO_BYTES_MAX};
-use concoord_core::protocol::{
-    Answer, FrameError, PeerMessage, Purpose, Received, SnapshotHeader, Transfer, Welcome,
-    read_message,
-};
+use concoord_core::peer::{PeerMessage, Received, Transfer};
 use concoord_core::replica::Event;
-use concoord_core::snapshot::SnapshotMetadata;
-use concoord_core::view::ReplicaId;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, HELLO_BYTES_MAX};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{
+    Answer, FrameError, Purpose, SnapshotHeader, Welcome, read_message,
+};
+use concoord_protocol::view::ReplicaId;
 use serde::Serialize;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};

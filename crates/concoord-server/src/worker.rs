@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::code::{Code, Migration};
-use concoord_core::protocol::{FromWorker, ToWorker, Written, write_frame};
 use concoord_core::replica::{Event, WorkerAction};
-use concoord_core::version::Version;
+use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::message::{FromWorker, ToWorker, Written, write_frame};
+use concoord_protocol::version::Version;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;

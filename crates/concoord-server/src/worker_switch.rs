@@ -13,9 +13,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_core::code::{Code, Migration};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_core::version::Version;
+use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::version::Version;
 use tokio::time::sleep;
 
 use crate::config::WorkerSpec;

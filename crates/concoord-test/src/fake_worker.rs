@@ -15,16 +15,16 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_core::call::Outcome;
-use concoord_core::code::Code;
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::object::{Interface, Method};
-use concoord_core::protocol::{
+use concoord_protocol::call::Outcome;
+use concoord_protocol::code::Code;
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::interface::{Interface, Method};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, StepProgress, ToWorker, WAKE, Written,
     read_message, take_frame, write_frame,
 };
-use concoord_core::value::Value;
+use concoord_protocol::value::Value;
 use rustix::cmsg_space;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 

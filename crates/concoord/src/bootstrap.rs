@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use concoord_auth::{Credentials, Token, contains_secret};
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 
 use crate::Error;
 use crate::names::{self, DNS_PORT, parse_name};

@@ -16,9 +16,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::call::{Guard, ObjectName};
-use concoord_core::object::Interface;
-use concoord_core::protocol::Status;
+use concoord_protocol::call::{Guard, ObjectName};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::Status;
 
 pub use self::completion_queue::{Completion, CompletionQueue, PreparedCall, StartedCall};
 use self::shared::Shared;

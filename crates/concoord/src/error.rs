@@ -1,8 +1,8 @@
 use std::time::Duration;
 use std::{fmt, io};
 
-use concoord_core::call::{ObjectName, Refusal};
-use concoord_core::value::{Exception, ValueError};
+use concoord_protocol::call::{ObjectName, Refusal};
+use concoord_protocol::value::{Exception, ValueError};
 
 use crate::session::Loss;
 
@@ -143,7 +143,7 @@ fn because(reason: &Option<String>) -> String {
 
 /// Formats an exception as the last line of a Python traceback.
 fn describe(exception: &Exception) -> String {
-    use concoord_core::value::Value;
+    use concoord_protocol::value::Value;
     let name = match exception.module.as_str() {
         "builtins" => exception.name.clone(),
         module => format!("{module}.{}", exception.name),

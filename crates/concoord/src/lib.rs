@@ -120,16 +120,15 @@ pub mod tokio;
 pub mod transport;
 
 #[doc(hidden)] // Only for the program `concoord`.
-pub use crate::names::resolve;
 pub use bootstrap::Bootstrap;
 pub use client::{
     CallOptions, Client, Completion, CompletionQueue, Options, PendingCall, PreparedCall,
     StartedCall, status_of, thread_number,
 };
-pub use concoord_core::call::{Guard, ObjectName, Refusal};
-pub use concoord_core::object::{Interface, Method, Parameter, ParameterKind};
-pub use concoord_core::protocol::Status;
-pub use concoord_core::value::{
+pub use concoord_protocol::call::{Guard, ObjectName, Refusal};
+pub use concoord_protocol::interface::{Interface, Method, Parameter, ParameterKind};
+pub use concoord_protocol::message::Status;
+pub use concoord_protocol::value::{
     Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value, ValueError,
 };
 pub use error::{Attempts, Error};
@@ -143,3 +142,5 @@ pub use resource::{
 pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };
+
+pub use crate::names::resolve;

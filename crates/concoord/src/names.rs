@@ -32,10 +32,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Error;
-use crate::bootstrap::{Bootstrap, DEFAULT_PORT, Endpoint};
-use crate::route::Route;
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 use domain::base::iana::Rtype;
 use domain::rdata::Srv;
 pub(crate) use message::parse_name;
@@ -43,6 +40,10 @@ use message::{Data, Name, Question, Record, name_in_domain};
 use query::{DnsAnswer, ServerFailure, query_servers};
 pub(crate) use resolver::DNS_PORT;
 use resolver::Resolver;
+
+use crate::Error;
+use crate::bootstrap::{Bootstrap, DEFAULT_PORT, Endpoint};
+use crate::route::Route;
 
 /// Maximum time for the DNS queries of one name, including all servers and aliases. It is shorter
 /// than the usual timeouts of the callers, so that they can still use the result.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use concoord_core::call::Origin;
+use concoord_protocol::call::Origin;
 
 /// Returns the host, process id and program of this client.
 pub(crate) fn here() -> Origin {

@@ -1,11 +1,11 @@
 //! Encodes arguments and decodes replies, for both clients.
 
 use bytes::Bytes;
-use concoord_core::call::{Outcome, Refusal};
-use concoord_core::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
-use concoord_core::object::Interface;
-use concoord_core::protocol::Status;
-use concoord_core::value::{SizeLimit, ValueError, ValueWriter};
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
+use concoord_protocol::message::Status;
+use concoord_protocol::value::{SizeLimit, ValueError, ValueWriter};
 
 use crate::session::Reply;
 use crate::{Arguments, Error, Value};

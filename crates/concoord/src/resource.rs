@@ -33,8 +33,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use concoord_core::call::ObjectName;
-use concoord_core::objects::{condition, election, lock, readwritelock, semaphore};
+use concoord_protocol::builtin;
+use concoord_protocol::call::ObjectName;
 
 use crate::client::thread_number;
 use crate::session::{KnownToken, Ledger, LockOperation};
@@ -85,13 +85,13 @@ impl ResourceKind {
     #[must_use]
     pub const fn class(self) -> &'static str {
         match self {
-            Self::Lock => lock::CLASS,
-            Self::RLock => lock::REENTRANT,
-            Self::Semaphore => semaphore::CLASS,
-            Self::BoundedSemaphore => semaphore::BOUNDED,
-            Self::Condition => condition::CLASS,
-            Self::Election => election::CLASS,
-            Self::ReadLock | Self::WriteLock => readwritelock::CLASS,
+            Self::Lock => builtin::LOCK,
+            Self::RLock => builtin::RLOCK,
+            Self::Semaphore => builtin::SEMAPHORE,
+            Self::BoundedSemaphore => builtin::BOUNDED_SEMAPHORE,
+            Self::Condition => builtin::CONDITION,
+            Self::Election => builtin::ELECTION,
+            Self::ReadLock | Self::WriteLock => builtin::READ_WRITE_LOCK,
         }
     }
 

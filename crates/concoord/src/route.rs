@@ -34,8 +34,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use concoord_core::address::Address;
-use concoord_core::limits::MEMBERS_MAX;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::MEMBERS_MAX;
 
 use crate::Error;
 use crate::bootstrap::Bootstrap;

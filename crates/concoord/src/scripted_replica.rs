@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_auth::NO_TOKEN;
-use concoord_core::call::{Call, Outcome, SessionId};
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{
+use concoord_protocol::call::{Call, Outcome, SessionId};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Welcome, read_message, take_frame, write_frame,
 };
-use concoord_core::version::Version;
-use concoord_core::view::ClusterId;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::ClusterId;
 
 use crate::Value;
 use crate::transport::listen_on_same_host;

@@ -73,11 +73,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_core::call::{Origin, Outcome, SessionId, SessionPassword};
-use concoord_core::limits::SESSION_TIMEOUT;
-use concoord_core::object::Interface;
-use concoord_core::protocol::{Request, Status, write_frame};
-use concoord_core::view::ClusterId;
+use concoord_protocol::call::{Origin, Outcome, SessionId, SessionPassword};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::limits::SESSION_TIMEOUT;
+use concoord_protocol::message::{Request, Status, write_frame};
+use concoord_protocol::view::ClusterId;
 
 use self::calls::Calls;
 pub(crate) use self::calls::NewCall;

@@ -19,9 +19,9 @@ use ::tokio::sync::{mpsc, oneshot};
 use ::tokio::time::{Instant, sleep, timeout};
 use bytes::BytesMut;
 use concoord_auth::{Channel, Credentials};
-use concoord_core::address::Address;
-use concoord_core::call::{IdempotencyKey, Origin, Refusal};
-use concoord_core::protocol::GET_OUTCOME;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
+use concoord_protocol::message::GET_OUTCOME;
 
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;

@@ -16,9 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::limits::MEMBERS_MAX;
-use crate::protocol::HealthProblem;
-use crate::view::{Member, Process, ReplicaId, View};
+use concoord_protocol::limits::MEMBERS_MAX;
+use concoord_protocol::view::{Member, Process, ReplicaId, View};
+
+use crate::peer::HealthProblem;
 
 /// A restarted service or a changed route may refuse some connections, too.
 const REFUSALS_MIN: u32 = 5;

@@ -22,11 +22,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use concoord_protocol::call::CallId;
+use concoord_protocol::view::{ReplicaId, View};
+
 use crate::base::Base;
-use crate::call::CallId;
 use crate::session::CallStatus;
 use crate::state_machine::Machine;
-use crate::view::{ReplicaId, View};
 
 /// How long a replica waits for the log to skip a call that another replica says has run.
 const RAN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,17 +2,17 @@
 //!
 //! The protocol and its state are in [`super::divergence_check`].
 
+use concoord_protocol::call::CallId;
+use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
 use tracing::Level;
 
 use super::Remedy;
 use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
 use crate::base::Base;
-use crate::call::CallId;
 use crate::entry::{Command, unpack};
-use crate::protocol::{DivergenceMessage, PeerMessage};
+use crate::peer::{DivergenceMessage, PeerMessage};
 use crate::readiness::Problem;
 use crate::state_machine::AnswerHash;
-use crate::view::{ReplicaId, Role, View, ViewId};
 
 #[derive(Default)]
 pub(super) struct Divergence {

@@ -68,11 +68,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::call::CallId;
-use crate::limits::COMPARED_ANSWERS_MAX;
-use crate::protocol::{AnswerList, DivergenceMessage};
+use concoord_protocol::call::CallId;
+use concoord_protocol::limits::COMPARED_ANSWERS_MAX;
+use concoord_protocol::view::ReplicaId;
+
+use crate::peer::{AnswerList, DivergenceMessage};
 use crate::state_machine::AnswerHash;
-use crate::view::ReplicaId;
 
 /// How often the leader asks.
 const ASK_EVERY: Duration = Duration::from_millis(250);

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::view::ReplicaId;
+
 use crate::base::Base;
-use crate::error::ExternalError;
-use crate::view::ReplicaId;
 
 #[derive(Default)]
 pub(super) struct WorkerLag {

@@ -15,13 +15,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::address::Address;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
+use concoord_protocol::message::{AdminRequest, AdminResponse, MemberSelector, Welcome};
+use concoord_protocol::view::{Member, Role, View};
+
 use crate::base::Base;
-use crate::call::ConnectionId;
-use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
-use crate::protocol::{AdminRequest, AdminResponse, MemberSelector, Welcome};
 use crate::readiness::{NotReady, text};
-use crate::view::{Member, Role, View};
 
 /// After this many refused connections, no replica is at the address to be added.
 const REFUSALS_MAX: u32 = 3;

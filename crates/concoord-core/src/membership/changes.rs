@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::address::Address;
-use crate::base::Base;
-use crate::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
-use crate::protocol::{AdminRequest, HealthProblem, MemberSelector};
-use crate::readiness::list;
-use crate::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
+use concoord_protocol::message::{AdminRequest, MemberSelector};
+use concoord_protocol::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
 
 use super::founding;
+use crate::base::Base;
+use crate::peer::HealthProblem;
+use crate::readiness::list;
 
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);

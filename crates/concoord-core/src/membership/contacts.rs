@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::MEMBERS_MAX;
+use concoord_protocol::message::Purpose;
+use concoord_protocol::view::{Member, ReplicaId, View, ViewId};
+
 use super::FOUND_MAX;
-use crate::address::Address;
 use crate::base::{Base, Phase};
 use crate::events::Contact;
-use crate::limits::MEMBERS_MAX;
-use crate::protocol::Purpose;
-use crate::view::{Member, ReplicaId, View, ViewId};
 
 /// How often the same problem is logged. The connection is tried again all the time: another replica
 /// may use the address now.

@@ -41,14 +41,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{PeerHello, Welcome};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Member, View, ViewId};
 use tracing::Level;
 
-use crate::address::Address;
 use crate::base::Base;
-use crate::protocol::{PeerHello, Welcome};
 use crate::readiness::list;
-use crate::version::Version;
-use crate::view::{Member, View, ViewId};
 
 /// How long a founder waits for all other founders, which may have data, before a majority is
 /// enough. Also how long a founder tries to join a provisional cluster.

@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use concoord_protocol::address::Address;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Change, RemovalReason, View};
 use tracing::Level;
 
-use crate::address::Address;
 use crate::base::Base;
 use crate::readiness::MissingVoters;
-use crate::version::Version;
-use crate::view::{Change, RemovalReason, View};
 
 /// Ticks between two comparisons. Shorter events are not logged.
 const COMPARE_TICKS: u64 = 10;

@@ -10,11 +10,12 @@
 
 use std::collections::BTreeMap;
 
+use concoord_protocol::limits::MEMBERS_MAX;
+use concoord_protocol::view::{Member, ReplicaId, View};
+
 use crate::base::Base;
 use crate::events::Action;
-use crate::limits::MEMBERS_MAX;
-use crate::protocol::PeerMessage;
-use crate::view::{Member, ReplicaId, View};
+use crate::peer::PeerMessage;
 
 /// Recovery epoch and number of a view.
 type ViewNumber = (u64, u64);

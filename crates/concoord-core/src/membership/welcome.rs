@@ -14,13 +14,13 @@
 //! members greet the addresses of removed members, and such a replica joins the cluster that greets
 //! it ([`follows_greeting`]).
 
-use super::founding::is_empty_founder;
+use concoord_protocol::message::{PeerHello, Purpose, Welcome};
+use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
 use tracing::Level;
 
+use super::founding::is_empty_founder;
 use crate::base::{Base, Phase};
-use crate::protocol::{PeerHello, Purpose, Welcome};
 use crate::readiness::{NotReady, text};
-use crate::view::{ClusterId, ReplicaId, View, ViewId};
 
 /// What [`check_hello`] must know besides the view.
 pub(super) struct HelloFacts<'a> {

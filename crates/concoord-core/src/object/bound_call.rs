@@ -2,13 +2,12 @@
 
 use std::cell::OnceCell;
 
-use num_bigint::BigInt;
-
-use crate::object::{Interface, Method};
-use crate::value::{
+use concoord_protocol::interface::{Interface, Method};
+use concoord_protocol::value::{
     Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
-use crate::version::{Version, Versions};
+use concoord_protocol::version::{Version, Versions};
+use num_bigint::BigInt;
 
 /// A method with its arguments. The accessors return the value of the parameter at a position (from
 /// 0), or `None` if the call uses its default.
@@ -39,45 +38,45 @@ impl Argument<'_> {
     }
 }
 
-impl Interface {
+impl<'a> BoundCall<'a> {
     /// Finds a method and binds the arguments to its parameters, for the newest version.
     ///
     /// # Errors
     /// The `AttributeError` or `TypeError` that Python would raise, with the same message.
-    pub(crate) fn bind<'a>(
-        &'static self,
+    pub(crate) fn new(
+        interface: &'static Interface,
         method: &str,
         arguments: &'a Arguments,
-    ) -> Result<BoundCall<'a>, Exception> {
+    ) -> Result<Self, Exception> {
         let positional = arguments.positional.iter().map(Argument::Decoded);
         let keyword = arguments.keyword.iter().map(|(name, it)| (&**name, Argument::Decoded(it)));
-        self.bind_any(method, positional, keyword, SizeLimit::NONE, Versions::SUPPORTED.max)
+        Self::bind(interface, method, positional, keyword, SizeLimit::NONE, Versions::SUPPORTED.max)
     }
 
-    /// Like [`Interface::bind`], for a call of a client.
-    pub(crate) fn bind_encoded<'a>(
-        &'static self,
+    /// Like [`BoundCall::new`], for a call of a client.
+    pub(crate) fn encoded(
+        interface: &'static Interface,
         method: &str,
         arguments: &EncodedArguments<'a>,
         result_limit: SizeLimit,
         version: Version,
-    ) -> Result<BoundCall<'a>, Exception> {
+    ) -> Result<Self, Exception> {
         let encoded = |bytes| Argument::Encoded(bytes, OnceCell::new());
         let positional = arguments.positional.iter().copied().map(encoded);
         let keyword = arguments.keyword.iter().map(|(name, bytes)| (*name, encoded(bytes)));
-        self.bind_any(method, positional, keyword, result_limit, version)
+        Self::bind(interface, method, positional, keyword, result_limit, version)
     }
 
-    fn bind_any<'a>(
-        &'static self,
+    fn bind(
+        interface: &'static Interface,
         method: &str,
         positional: impl ExactSizeIterator<Item = Argument<'a>>,
         keyword: impl ExactSizeIterator<Item = (&'a str, Argument<'a>)>,
         result_limit: SizeLimit,
         version: Version,
-    ) -> Result<BoundCall<'a>, Exception> {
-        let Some(method) = self.method(method) else {
-            let class = self.class_name();
+    ) -> Result<Self, Exception> {
+        let Some(method) = interface.method(method) else {
+            let class = interface.class_name();
             let words = format!("'{class}' object has no attribute '{method}'");
             return Err(Exception::builtin("AttributeError", words));
         };
@@ -87,13 +86,11 @@ impl Interface {
         let values = if is_empty && has_defaults {
             vec![]
         } else {
-            method.bind_any(self.class_name(), positional, keyword)?
+            method.bind_any(interface.class_name(), positional, keyword)?
         };
-        Ok(BoundCall { interface: self, method, values, result_limit, version })
+        Ok(Self { interface, method, values, result_limit, version })
     }
-}
 
-impl<'a> BoundCall<'a> {
     /// Returns the name of the method.
     #[must_use]
     pub fn method(&self) -> &'static str {

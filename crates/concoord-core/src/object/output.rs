@@ -1,8 +1,7 @@
 //! What built-in objects return and send to their watchers.
 
 use bytes::Bytes;
-
-use crate::value::{Collection, Exception, SizeLimit, TooLarge, Value, ValueError, ValueWriter};
+use concoord_protocol::value::{Collection, Exception, SizeLimit, Value, ValueError, ValueWriter};
 
 /// A result or a change. Stored values stay encoded in it, since decoded they may take 32 times the
 /// memory.
@@ -102,11 +101,5 @@ impl Output {
 impl<T: Into<Value>> From<T> for Output {
     fn from(value: T) -> Self {
         Self::Value(value.into())
-    }
-}
-
-impl From<TooLarge> for Exception {
-    fn from(size: TooLarge) -> Self {
-        Self::of("concoord.exception", "ResultTooLargeError", format!("the result takes {size}"))
     }
 }

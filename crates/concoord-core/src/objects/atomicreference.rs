@@ -2,13 +2,14 @@
 
 use std::sync::LazyLock;
 
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::stored_value::StoredValue;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Output, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.atomicreference.AtomicReference";

@@ -2,13 +2,14 @@
 
 use std::sync::LazyLock;
 
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use num_bigint::BigInt;
 
 use super::interface_of;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Output, Reply, Restore};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply, Restore};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.counter.Counter";
@@ -135,11 +136,12 @@ impl Restore for Counter {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::call::CallId;
+    use concoord_protocol::value::Arguments;
+
     use super::*;
-    use crate::call::CallId;
     use crate::object::Step;
     use crate::objects::tests::harness::{ObjectHarness, caller};
-    use crate::value::Arguments;
 
     fn call(
         counter: &mut Counter,

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use concoord_protocol::interface::Interface;
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Interface, Output};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Output};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.delayqueue.DelayQueue";
@@ -78,8 +79,9 @@ impl ItemStore for ByDueTime {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::interface::PUT_BACK;
+
     use super::*;
-    use crate::object::PUT_BACK;
     use crate::objects::tests::harness::{ObjectHarness, caller};
 
     fn put(harness: &mut ObjectHarness<DelayQueue>, item: i64, seconds: f64) {

@@ -2,15 +2,16 @@
 
 use std::sync::LazyLock;
 
+use concoord_protocol::call::CallId;
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
-use crate::call::CallId;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Output, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.event.Event";

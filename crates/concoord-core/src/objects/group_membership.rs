@@ -2,6 +2,9 @@
 
 use std::sync::LazyLock;
 
+use concoord_protocol::call::SessionId;
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
@@ -9,10 +12,8 @@ use super::page;
 use super::repr;
 use super::stored_value::{StoredValue, key_error};
 use super::table::Table;
-use crate::call::SessionId;
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Output, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.membership.Membership";

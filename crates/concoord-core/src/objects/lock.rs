@@ -5,15 +5,16 @@
 
 use std::sync::LazyLock;
 
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::mutex::Mutex;
 use super::wait_timeout::WaitTimeout;
-use crate::call::{CallId, SessionId};
 use crate::object::BoundCall;
-use crate::object::{Context, INIT, Interface, Object, Output, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.lock.Lock";
@@ -130,8 +131,9 @@ impl Object for Lock {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::call::Caller;
+
     use super::*;
-    use crate::call::Caller;
     use crate::objects::tests::harness::{ObjectHarness, caller, thread};
 
     #[test]

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::queue::{empty, wait_timeout_ms};
 use super::stored_value::StoredValue;
-use crate::call::{CallId, SessionId};
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, INIT, Interface, Object, Output, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.lockingqueue.LockingQueue";

@@ -1,12 +1,12 @@
 //! The part that all locks share: one holder at a time, and a queue of waiting calls.
 
+use concoord_protocol::call::{CallId, Caller, SessionId};
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::wait_queue::{WaitQueue, Waiter};
 use super::wait_timeout::WaitTimeout;
-use crate::call::{CallId, Caller, SessionId};
 use crate::object::{Context, Reply};
-use crate::value::{Exception, Value};
 
 /// A lock with one holder at a time. No call waits while it is free.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
+use concoord_protocol::value::{Exception, Value};
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
 use super::stored_value::StoredValue;
-use crate::value::{Exception, Value};
 
 /// A value in the order of Python's `<`, extended to a total order: NaN follows all other numbers,
 /// and values that Python can't compare have some order. [`check_comparable_with_all`] detects

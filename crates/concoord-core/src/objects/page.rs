@@ -5,9 +5,10 @@
 //! that are added or removed between two pages may be missing; every other item is returned exactly
 //! once.
 
-use crate::limits::STORED_BYTES_MAX;
+use concoord_protocol::limits::STORED_BYTES_MAX;
+use concoord_protocol::value::{Exception, SizeLimit, Value};
+
 use crate::object::{BoundCall, Output};
-use crate::value::{Exception, SizeLimit, Value};
 
 /// Returns the argument `after` of `page`.
 ///

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use concoord_protocol::call::{Caller, SessionId};
 use serde::{Deserialize, Serialize};
 
-use crate::call::{Caller, SessionId};
 use crate::object::Context;
 
 /// The permits of an object that callers hold, by fencing token.

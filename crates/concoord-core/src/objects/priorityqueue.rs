@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use concoord_protocol::interface::Interface;
+use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::order::{self, SortKey};
 use super::queue::{ItemStore, Queue};
 use crate::object::BoundCall;
-use crate::object::{Context, Interface, Output};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Output};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.priorityqueue.PriorityQueue";
@@ -66,8 +67,9 @@ impl ItemStore for ByPriority {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::interface::PUT_BACK;
+
     use super::*;
-    use crate::object::PUT_BACK;
     use crate::objects::tests::harness::{ObjectHarness, caller};
 
     #[test]

@@ -3,15 +3,16 @@
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
+use concoord_protocol::call::CallId;
+use concoord_protocol::interface::{INIT, Interface, PUT_BACK};
+use concoord_protocol::value::{Exception, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::stored_value::StoredValue;
-use crate::call::CallId;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, INIT, Interface, Object, Output, PUT_BACK, Reply};
-use crate::value::{Exception, Value};
+use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.queue.Queue";

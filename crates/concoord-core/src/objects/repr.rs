@@ -1,8 +1,9 @@
 //! Values as text, like Python's `repr`.
 
+use concoord_protocol::value::{Exception, Instance, InstanceKind, SizeLimit, Value};
+
 use super::stored_value::StoredValue;
 use crate::object::Output;
-use crate::value::{Exception, Instance, InstanceKind, SizeLimit, Value};
 
 /// Returns the text of a list. Decodes only one of its items at a time.
 ///

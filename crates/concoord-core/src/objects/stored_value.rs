@@ -1,14 +1,16 @@
 //! Values that objects store, and keys of their dictionaries.
 
 use bytes::Bytes;
+use concoord_protocol::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
+use concoord_protocol::value::{
+    Exception, Instance, SizeLimit, Value, ValueError, ValueWriter, spelling,
+};
+use concoord_protocol::version::Version;
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
 use super::order;
-use crate::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
 use crate::object::{BoundCall, Output};
-use crate::value::{Exception, Instance, SizeLimit, Value, ValueError, ValueWriter, spelling};
-use crate::version::Version;
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
 /// as well: 1 differs from 1.0.
@@ -181,8 +183,9 @@ pub(crate) fn key_error(key: &Value) -> Exception {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::value::InstanceKind;
+
     use super::*;
-    use crate::value::InstanceKind;
 
     fn id(value: &Value) -> StoredValue {
         Key::of(value).unwrap().id

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use concoord_protocol::call::SessionId;
+use concoord_protocol::value::Exception;
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::stored_value::{Key, StoredValue};
-use crate::call::SessionId;
 use crate::object::{BoundCall, Context};
-use crate::value::Exception;
-use crate::version::Version;
 
 /// A dictionary in insertion order, like a Python `dict`. An entry may belong to a session, and is
 /// removed when the session ends.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use concoord_protocol::call::{CallId, Caller};
 use serde::{Deserialize, Serialize};
 
-use crate::call::{CallId, Caller};
 use crate::object::Context;
 
 /// Parked calls in order of arrival. Removing a call from the middle takes logarithmic time.

@@ -1,8 +1,9 @@
 //! The timeouts of waiting methods, with the rules of Python for each kind of object.
 
+use concoord_protocol::value::{Exception, Value};
+
 use crate::object::{BoundCall, Seconds};
 use crate::object::{Context, Reply};
-use crate::value::{Exception, Value};
 
 /// Python's locks refuse finite timeouts from this value on. An infinite timeout means forever
 /// here.

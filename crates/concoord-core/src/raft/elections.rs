@@ -5,10 +5,10 @@
 //! depends on its rank among the voters (`Consensus::leader_lost`). Pre-votes make this harmless
 //! if only one connection was cut.
 
+use concoord_protocol::view::View;
 use raft_rs::StateRole;
 
 use super::{Consensus, Random};
-use crate::view::View;
 
 /// How often a follower campaigns early after its stream to the leader broke. Then it waits for the
 /// normal election timeout.

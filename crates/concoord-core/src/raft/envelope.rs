@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use concoord_protocol::view::{Change, ReplicaId};
 use protobuf::Message as _;
 use raft_rs::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use crate::durable::{Record, RecordKind, Snapshot};
 use crate::entry::EntryText;
 use crate::error::ReplayError;
-use crate::view::{Change, ReplicaId};
 
 /// A message of the consensus library in our own encoding. So its protobuf parser never processes
 /// data from the network.

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
+use concoord_protocol::limits::{CHECKPOINT_LOG_BYTES_MAX, LOG_BYTES_MAX, LOG_HELD_BYTES_MAX};
 use raft_rs::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft_rs::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::snapshot_offers::{Audience, SnapshotOffers};
-use crate::limits::{CHECKPOINT_LOG_BYTES_MAX, LOG_BYTES_MAX, LOG_HELD_BYTES_MAX};
 
 /// The entries after `start`, and the state that the library needs to start.
 #[derive(Default)]

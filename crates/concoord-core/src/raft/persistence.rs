@@ -42,6 +42,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use concoord_protocol::limits::UNPERSISTED_BYTES_MAX;
+use concoord_protocol::view::{Cause, View};
 use raft_rs::eraftpb::{ConfState, Entry, HardState};
 
 use super::envelope::{change_of, entry_of};
@@ -49,8 +51,6 @@ use super::memory::MemoryLog;
 use super::{Committed, Envelope};
 use crate::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use crate::error::ReplayError;
-use crate::limits::UNPERSISTED_BYTES_MAX;
-use crate::view::{Cause, View};
 
 /// The data that is on its way to the disk, and the messages that wait for it.
 #[derive(Default)]

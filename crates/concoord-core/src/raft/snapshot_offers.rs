@@ -21,12 +21,12 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use concoord_protocol::view::{ReplicaId, Role, View};
 use raft_rs::SnapshotStatus;
 use raft_rs::eraftpb::{ConfState, Snapshot as Metadata};
 
 use super::Consensus;
 use crate::durable::Snapshot;
-use crate::view::{ReplicaId, Role, View};
 
 /// The peers that a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::replies::Replies;
-use crate::call::{Call, ConnectionId, Origin};
-use crate::limits::{
+use concoord_protocol::call::{Call, ConnectionId, Origin};
+use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX, CONNECTION_SESSIONS_MAX,
     METHOD_BYTES_MAX, SESSION_PARKED_MAX,
 };
+
+use super::replies::Replies;
 
 /// A connection exceeds its limits, so it must be closed.
 pub(super) struct OverLimit;

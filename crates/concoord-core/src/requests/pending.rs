@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::call::{CallId, ConnectionId, SessionId};
+use concoord_protocol::call::{CallId, ConnectionId, SessionId};
+
 use crate::entry::Command;
 
 /// Time after which a forwarded request is forwarded again if it is not applied: the message may be
@@ -204,8 +205,9 @@ impl PendingRequests {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::call::Call;
+
     use super::*;
-    use crate::call::Call;
 
     #[test]
     fn lost_request_is_forwarded_again_with_growing_delays() {

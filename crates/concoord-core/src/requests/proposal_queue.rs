@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::call::ConnectionId;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::limits::{ENTRY_FULL_BYTES, FORWARDED_WAITING_BYTES_MAX};
+use concoord_protocol::view::ReplicaId;
+
 use crate::entry::Command;
-use crate::limits::{ENTRY_FULL_BYTES, FORWARDED_WAITING_BYTES_MAX};
-use crate::view::ReplicaId;
 
 #[derive(Default)]
 pub(super) struct ProposalQueue {

@@ -26,9 +26,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::call::{Call, ConnectionId, SessionId};
-use crate::limits::HOSTED_READS_BYTES_MAX;
-use crate::protocol::HostedCall;
+use concoord_protocol::call::{Call, ConnectionId, SessionId};
+use concoord_protocol::limits::HOSTED_READS_BYTES_MAX;
+use concoord_protocol::message::HostedCall;
+
 use crate::state_machine::Machine;
 
 /// Time after which a replica requests a read index again. It checks this every `CHECK_TICKS`.

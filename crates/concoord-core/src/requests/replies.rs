@@ -11,7 +11,7 @@
 //! 3. After the report the next replies are sent, until the window is full again.
 //!
 //! Other answers, such as those to keep-alives, are small. They are not held back. If a client
-//! leaves [`UNREAD_REPLY_BYTES`] unread for [`UNREAD_TIMEOUT`](crate::limits::UNREAD_TIMEOUT), the
+//! leaves [`UNREAD_REPLY_BYTES`] unread for [`UNREAD_TIMEOUT`](concoord_protocol::limits::UNREAD_TIMEOUT), the
 //! server closes its connection.
 //!
 //! # Where a read waits
@@ -30,10 +30,11 @@
 
 use std::collections::VecDeque;
 
-use crate::call::{Call, ConnectionId, Outcome};
+use concoord_protocol::call::{Call, ConnectionId, Outcome};
+use concoord_protocol::limits::{CONNECTION_HOSTED_READS_MAX, UNREAD_REPLY_BYTES};
+use concoord_protocol::message::Answer;
+
 use crate::events::Action;
-use crate::limits::{CONNECTION_HOSTED_READS_MAX, UNREAD_REPLY_BYTES};
-use crate::protocol::Answer;
 
 /// The replies of one connection.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 //! The leader expires a session whose client has been silent for the session timeout:
 //!
 //! 1. Each replica collects the sessions whose clients were active, and reports them to the leader
-//!    ([`PeerMessage::ActiveSessions`](crate::protocol::PeerMessage::ActiveSessions)).
+//!    ([`PeerMessage::ActiveSessions`](crate::peer::PeerMessage::ActiveSessions)).
 //! 2. The leader records the last contact with each session. It proposes
 //!    [`Command::Expire`](crate::entry::Command::Expire) for silent ones.
 //! 3. A new leader does not know these times, so it starts to count at zero.
@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::call::{ConnectionId, SessionId};
+use concoord_protocol::call::{ConnectionId, SessionId};
 
 #[derive(Default)]
 pub(super) struct SessionActivity {

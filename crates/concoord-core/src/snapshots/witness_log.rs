@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use concoord_protocol::view::{Change, View};
 
 use crate::base::Base;
 use crate::durable::Snapshot;
 use crate::error::RestoreError;
-use crate::view::{Change, View};
 
 #[derive(Default)]
 pub(super) struct WitnessLog {

@@ -1,10 +1,9 @@
 //! Hashes of the answers of hosted objects. Replicas compare them to detect divergence.
 
+use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::message::StepProgress;
+use concoord_protocol::value::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use crate::call::{CallId, Outcome};
-use crate::protocol::StepProgress;
-use crate::value::Value;
 
 /// The hash of an answer: a result, an exception, or the fact that a call is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,9 +49,10 @@ fn hash_of(outcome: &Outcome) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::call::SessionId;
+    use concoord_protocol::value::Exception;
+
     use super::*;
-    use crate::call::SessionId;
-    use crate::value::Exception;
 
     fn hash(done: &StepProgress) -> u64 {
         let step = CallId { session: SessionId(1), sequence: 2 };

@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use concoord_protocol::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
+use concoord_protocol::code::Code;
+use concoord_protocol::interface::{CREATE, INIT, Interface};
+use concoord_protocol::limits::OBJECTS_MAX;
+use concoord_protocol::message::{
+    DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
+};
+use concoord_protocol::value::{
+    Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
+};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::native::{outcome_of, raised};
 use super::parties::as_dict;
 use super::watches::Taken;
 use super::{Effect, Machine, State};
-use crate::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
-use crate::code::Code;
-use crate::limits::OBJECTS_MAX;
-use crate::object::{CREATE, INIT, Interface, Output};
-use crate::objects;
-use crate::protocol::{
-    DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
-};
-use crate::value::{
-    Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
-};
-use crate::version::Version;
+use crate::object::Output;
 
 /// The id of an object. The cluster numbers them in the order of their creation. The default object
 /// has 0.
@@ -115,7 +115,7 @@ impl Machine {
         if self.code().interfaces.iter().any(|interface| interface.class == class) {
             return Some(Place::Worker);
         }
-        objects::interface(class).map(|_| Place::Core)
+        concoord_protocol::builtin::interface(class).map(|_| Place::Core)
     }
 
     /// Whether objects of that class live in the worker.

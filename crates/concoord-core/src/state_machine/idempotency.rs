@@ -10,7 +10,7 @@
 //! 1. The first call with a key runs. The table records the key, and later the outcome.
 //! 2. A later call with that key does not run. It gets [`Refusal::Repeated`].
 //! 3. Its client reads the outcome of the first call, with
-//!    [`GET_OUTCOME`](crate::protocol::GET_OUTCOME).
+//!    [`GET_OUTCOME`](concoord_protocol::message::GET_OUTCOME).
 //! 4. The table deletes the key after [`IDEMPOTENCY_KEY_LIFETIME`] of log time.
 //!
 //! # Invariants
@@ -22,15 +22,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use concoord_protocol::call::{Call, CallId, IdempotencyKey, Outcome, Refusal};
+use concoord_protocol::limits::{
+    CLIENT_IDEMPOTENCY_KEYS_MAX, CLIENT_KEYED_BYTES_MAX, IDEMPOTENCY_KEY_LIFETIME,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Machine;
 use super::directory::Place;
-use crate::call::{Call, CallId, IdempotencyKey, Outcome, Refusal};
-use crate::limits::{
-    CLIENT_IDEMPOTENCY_KEYS_MAX, CLIENT_KEYED_BYTES_MAX, IDEMPOTENCY_KEY_LIFETIME,
-};
 
 /// Outcomes up to this size are stored even beyond [`CLIENT_KEYED_BYTES_MAX`].
 const SMALL_OUTCOME_BYTES: usize = 256;

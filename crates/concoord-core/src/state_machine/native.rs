@@ -3,19 +3,22 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::interface::INIT;
+use concoord_protocol::limits::RESULT_BYTES_MAX;
+use concoord_protocol::message::GET_OUTCOME;
+use concoord_protocol::value::{
+    Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError,
+};
+use concoord_protocol::version::Version;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{ObjectId, Place, is_meta_read};
 use super::waits::Due;
 use super::{Effect, Machine};
-use crate::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use crate::error::RestoreError;
-use crate::limits::RESULT_BYTES_MAX;
-use crate::object::{Context, INIT, Object, ObjectEffect, Output, Reply, Step};
+use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
 use crate::objects;
-use crate::protocol::GET_OUTCOME;
-use crate::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError};
-use crate::version::Version;
 
 const RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX);
 
@@ -141,7 +144,13 @@ impl Machine {
             context.guard = token;
             run(EncodedArguments::split(&call.arguments), |arguments| {
                 native.run(
-                    &native.interface().bind_encoded(&call.method, arguments, limit, version)?,
+                    &BoundCall::encoded(
+                        native.interface(),
+                        &call.method,
+                        arguments,
+                        limit,
+                        version,
+                    )?,
                     context,
                 )
             })
@@ -406,7 +415,13 @@ impl Machine {
     ) -> Result<Output, Exception> {
         let version = self.state.view.version;
         let read = |object: &dyn Object| {
-            object.query(&object.interface().bind_encoded(method, arguments, limit, version)?)
+            object.query(&BoundCall::encoded(
+                object.interface(),
+                method,
+                arguments,
+                limit,
+                version,
+            )?)
         };
         if let Some(native) = self.find(name).and_then(|id| self.built_ins.get(id)) {
             return read(native);

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use concoord_protocol::call::SessionId;
+use concoord_protocol::value::{Arguments, Value};
+
 use super::Machine;
 use super::directory::ObjectId;
 use super::waits::Since;
-use crate::call::SessionId;
-use crate::value::{Arguments, Value};
 
 /// Maximum listed holders of one object, and maximum listed waiters.
 const LISTED_MAX: usize = 100;

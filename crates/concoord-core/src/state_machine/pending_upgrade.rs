@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::call::{Call, CallId, SessionId};
+use concoord_protocol::code::{Code, Migration, UpgradeError, UpgradeId};
+use concoord_protocol::limits::DEFERRED_BYTES_MAX;
+use concoord_protocol::message::{HostedCall, WAKE};
+use concoord_protocol::value::{Arguments, Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::native::outcome_of;
 use super::{Effect, HOSTED_BYTES, Hosted, Machine};
-use crate::call::{Call, CallId, SessionId};
-use crate::code::{Code, Migration, UpgradeError, UpgradeId};
 use crate::entry::Times;
-use crate::limits::DEFERRED_BYTES_MAX;
-use crate::protocol::{HostedCall, WAKE};
-use crate::value::{Arguments, Exception, Value};
 
 /// An upgrade that is neither committed nor aborted yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ impl Machine {
         self.state.upgrade.as_ref()
     }
 
-    /// Applies a call of [`UPGRADE`](crate::protocol::UPGRADE).
+    /// Applies a call of [`UPGRADE`](concoord_protocol::message::UPGRADE).
     pub(super) fn begin_upgrade(&mut self, call: &Call, emit: &mut impl FnMut(Effect)) {
         let (code, timeout) = match self.check_upgrade(call) {
             Ok(request) => request,

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::view::{Cause, View};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -13,13 +17,9 @@ use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
-use crate::call::{CallId, Outcome};
-use crate::code::{Code, Migration, UpgradeId};
 use crate::durable::{Snapshot, SnapshotSummary};
 use crate::error::RestoreError;
 use crate::session::{CallStatus, Sessions};
-use crate::version::{Version, Versions};
-use crate::view::{Cause, View};
 
 /// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
 const SKIPPED_MAX: usize = 64;

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use concoord_protocol::call::{CallId, Caller, SessionId};
+use concoord_protocol::limits::{SESSION_WATCHES_MAX, WATCH_BYTES_MAX, WATCH_CHANGES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::ObjectId;
-use crate::call::{CallId, Caller, SessionId};
-use crate::limits::{SESSION_WATCHES_MAX, WATCH_BYTES_MAX, WATCH_CHANGES_MAX};
 use crate::object::Output;
 
 /// Maximum changes in one reply.

@@ -1,10 +1,10 @@
 //! The layout of segments, batches and records. Numbers are little-endian.
 
 use bytes::{Buf, BufMut, Bytes};
+use concoord_protocol::view::ReplicaId;
 
 use super::{Folder, Position, VERSION};
 use crate::durable::{Record, RecordKind};
-use crate::view::ReplicaId;
 
 /// Bytes that a disk writes completely or not at all. Each batch starts at a block boundary, so a
 /// write never changes a block with persisted data.

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use concoord_protocol::limits::SEGMENT_BYTES;
 
 use super::layout::{BLOCK, Start, batch_size, record_size, write_batch};
 use super::{Folder, Log, Position};
 use crate::durable::{Record, RecordKind};
-use crate::limits::SEGMENT_BYTES;
 
 /// Encodes what must be written, and tracks the end of the log and the content of its segments.
 #[derive(Debug)]

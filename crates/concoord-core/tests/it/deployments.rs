@@ -1,6 +1,6 @@
 //! The life of a deployment: founding, restarts at new addresses, and changes of the release.
 
-use concoord_core::version::{Version, Versions};
+use concoord_protocol::version::{Version, Versions};
 
 use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, shuffled,

@@ -1,6 +1,6 @@
 //! Replicas whose objects have diverged from those of the others.
 
-use concoord_core::view::RemovalReason;
+use concoord_protocol::view::RemovalReason;
 
 use crate::sim::{SECOND, cluster, for_seeds};
 use crate::world::World;

@@ -42,7 +42,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use concoord_core::protocol::{AdminRequest, MemberSelector};
+use concoord_protocol::message::{AdminRequest, MemberSelector};
 use goldenscript::{Argument, Command, Context};
 
 use self::cluster::{Cluster, Options};

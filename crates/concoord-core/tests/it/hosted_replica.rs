@@ -4,18 +4,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::address::Address;
-use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId};
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::entry::Command;
-use concoord_core::limits::{
+use concoord_core::peer::PeerMessage;
+use concoord_core::replica::{Action, Config, Event, Hosting, Replica, WorkerAction};
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{
+    Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId,
+};
+use concoord_protocol::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_HOSTED_READS_MAX, FORWARDED_WAITING_BYTES_MAX,
     HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
     UNFINISHED_BYTES_MAX,
 };
-use concoord_core::protocol::{Answer, HostedCall, PeerMessage, Request, StepProgress, Welcome};
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica, WorkerAction};
-use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
+use concoord_protocol::message::{Answer, HostedCall, Request, StepProgress, Welcome};
+use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
 
 use crate::list::LIST;
 

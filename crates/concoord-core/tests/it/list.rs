@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, LazyLock, Mutex};
 
-use concoord_core::code::Code;
 use concoord_core::error::RestoreError;
-use concoord_core::fingerprint::Fingerprint;
 use concoord_core::object::BoundCall;
-use concoord_core::object::{Context, Interface, Method, Object, Output, Reply, Restore};
-use concoord_core::value::{Exception, Value};
+use concoord_core::object::{Context, Object, Output, Reply, Restore};
+use concoord_protocol::code::Code;
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::interface::{Interface, Method};
+use concoord_protocol::value::{Exception, Value};
 
 /// The list that clients append to. The simulation can read it directly.
 pub(crate) struct List(pub(crate) Arc<Mutex<Vec<i64>>>);

@@ -1,6 +1,6 @@
 //! What replicas log at the default level: one line for each event.
 
-use concoord_core::view::RemovalReason;
+use concoord_protocol::view::RemovalReason;
 
 use crate::sim::{SECOND, cluster};
 use crate::world::World;

@@ -1,9 +1,9 @@
 //! Changes of the membership: proven deaths, forced recovery, and requests of operators.
 
-use concoord_core::limits::ADMIN_REQUESTS_MAX;
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
 use concoord_core::replica::StopReason;
-use concoord_core::view::{Cause, Role};
+use concoord_protocol::limits::ADMIN_REQUESTS_MAX;
+use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
+use concoord_protocol::view::{Cause, Role};
 use tracing::Level;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
@@ -628,12 +628,12 @@ fn leader_that_is_cut_off_answers_no_call_and_reports_the_lost_quorum() {
             world.partition(leader, (leader + other) % 3);
         }
         for (sequence, method) in [(1, "length"), (2, "length")] {
-            let call = concoord_core::call::Call {
+            let call = concoord_protocol::call::Call {
                 session: session.unwrap(),
                 sequence,
                 acked: 1,
                 method: method.into(),
-                ..concoord_core::call::Call::default()
+                ..concoord_protocol::call::Call::default()
             };
             world.request(leader, connection, Request::Call(call));
             // The first call comes while it still believes to lead, the second one when the others

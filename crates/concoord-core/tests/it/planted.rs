@@ -5,7 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use concoord_core::planted::plant;
-use concoord_core::view::Role;
+use concoord_protocol::view::Role;
 
 use crate::regressions::{hidden_removal, lagging_quorum};
 use crate::sessions::cut_off_follower;

@@ -2,12 +2,12 @@
 //! cluster, blocked it, or exceeded a limit.
 
 use bytes::Bytes;
-use concoord_core::call::{Call, SessionId};
-use concoord_core::limits::{
+use concoord_protocol::call::{Call, SessionId};
+use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, CHECKPOINT_LOG_BYTES, CONNECTION_SESSIONS_MAX, FORWARDED_BYTES_MAX,
 };
-use concoord_core::protocol::{Answer, Request};
-use concoord_core::view::Role;
+use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::view::Role;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
 use crate::world::World;

@@ -7,10 +7,9 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-use concoord_core::protocol::{
-    Answer, Hello, PeerMessage, Received, Request, Transfer, Welcome, read_message,
-};
-use concoord_core::version::{Version, Versions};
+use concoord_core::peer::{PeerMessage, Received, Transfer};
+use concoord_protocol::message::{Answer, Hello, Request, Welcome, read_message};
+use concoord_protocol::version::{Version, Versions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

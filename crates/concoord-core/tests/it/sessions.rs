@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use concoord_core::call::SessionId;
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_protocol::call::SessionId;
+use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request};
 
 use crate::member_changes::run_admin;
 use crate::sim::{SECOND, cluster};

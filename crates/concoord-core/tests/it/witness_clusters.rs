@@ -1,8 +1,8 @@
 //! Clusters with a witness: a member that votes and stores the log but has no object.
 
-use concoord_core::call::SessionId;
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
-use concoord_core::view::{Role, View};
+use concoord_protocol::call::SessionId;
+use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
+use concoord_protocol::view::{Role, View};
 
 use crate::sim::{
     ALWAYS, DURABLE, SECOND, add_clients, all, apply_faults, change, check_calls, cluster,

@@ -1,6 +1,6 @@
 //! Replicas whose worker is stalled, crashes, or can't be started.
 
-use concoord_core::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 
 use crate::sim::{SECOND, cluster, recover_and_check};
 use crate::world::disk::End;

@@ -16,13 +16,14 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use concoord_core::address::Address;
-use concoord_core::call::ConnectionId;
 use concoord_core::error::FatalError;
-use concoord_core::protocol::{Answer, PeerMessage, Purpose, Request};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Event, Replica, StopReason};
-use concoord_core::version::Versions;
-use concoord_core::view::{ClusterId, Member, ReplicaId, Role};
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::message::{Answer, Purpose, Request};
+use concoord_protocol::version::Versions;
+use concoord_protocol::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
 use self::checks::Checks;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use concoord_core::value::{Exception, ExceptionDetails, Instance, Value};
+use concoord_protocol::value::{Exception, ExceptionDetails, Instance, Value};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::Value as Json;

@@ -1,6 +1,6 @@
 //! Converts [`Value`]s to Python objects.
 
-use concoord_core::value::Value;
+use concoord_protocol::value::Value;
 use num_bigint::{BigInt, Sign};
 use pyo3::exceptions::{
     PyArithmeticError, PyAttributeError, PyLookupError, PyTypeError, PyValueError,

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use concoord_core::limits::VALUE_DEPTH_MAX;
-use concoord_core::value::{Collection, SizeLimit, Value, ValueWriter};
+use concoord_protocol::limits::VALUE_DEPTH_MAX;
+use concoord_protocol::value::{Collection, SizeLimit, Value, ValueWriter};
 use num_bigint::BigInt;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;

@@ -2,7 +2,7 @@
 //! attributes. `concoord._records` has the part in Python. It never imports a module that a peer
 //! names.
 
-use concoord_core::value::{Collection, Exception, ExceptionDetails};
+use concoord_protocol::value::{Collection, Exception, ExceptionDetails};
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 

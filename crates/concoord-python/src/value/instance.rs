@@ -1,7 +1,7 @@
 //! Converts instances of dataclasses, named tuples and enums. `concoord._records` has the part in
 //! Python.
 
-use concoord_core::value::{Instance, InstanceKind, Value};
+use concoord_protocol::value::{Instance, InstanceKind, Value};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;

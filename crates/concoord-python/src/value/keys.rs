@@ -3,7 +3,7 @@
 //! Python compares each key with all others of the same hash, and a sender can choose the hash of
 //! numbers and of all values that contain them. Without a limit, the time would be quadratic.
 
-use concoord_core::value::Value;
+use concoord_protocol::value::Value;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

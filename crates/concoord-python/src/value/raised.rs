@@ -4,9 +4,9 @@
 //! large for a reply, its large parts are cut, and say so.
 
 use bytes::Bytes;
-use concoord_core::limits::RESULT_BYTES_MAX;
-use concoord_core::value::{Exception, ExceptionDetails, SizeLimit, Value};
-use concoord_core::version::Version;
+use concoord_protocol::limits::RESULT_BYTES_MAX;
+use concoord_protocol::value::{Exception, ExceptionDetails, SizeLimit, Value};
+use concoord_protocol::version::Version;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 

@@ -1,7 +1,7 @@
 //! The error for an object that can't be encoded.
 
-use concoord_core::limits::VALUE_DEPTH_MAX;
-use concoord_core::value::{TooLarge, ValueError};
+use concoord_protocol::limits::VALUE_DEPTH_MAX;
+use concoord_protocol::value::{TooLarge, ValueError};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyType;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use concoord_auth::Identity;
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 use jiff::Timestamp;
 use serde_json::{Value as Json, json};
 

@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use concoord_auth::{
     Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, TokenError, User, announced_bytes,
 };
-use concoord_core::protocol::Welcome;
+use concoord_protocol::message::Welcome;
 use jiff::Timestamp;
 
 use super::{AuditLog, ReplicaKeys, Source};

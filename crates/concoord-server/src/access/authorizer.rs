@@ -3,9 +3,11 @@
 use std::cell::RefCell;
 
 use concoord_auth::{Identity, MissingRight, Right, SessionPasswords};
-use concoord_core::call::{Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword};
-use concoord_core::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
-use concoord_core::protocol::{AdminResponse, Answer, Request};
+use concoord_protocol::call::{
+    Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
+};
+use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
+use concoord_protocol::message::{AdminResponse, Answer, Request};
 
 use crate::replica_handle::ReplicaHandle;
 

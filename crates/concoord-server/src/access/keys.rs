@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use concoord_auth::tls::{ServerConfig, server_config};
 use concoord_auth::{Channel, ClusterKey, KeyError, KeyFileError, KeyRing, KeyStore, Place};
-use concoord_core::protocol::KeyChange;
+use concoord_protocol::message::KeyChange;
 use tokio::task::spawn_blocking;
 
 use super::AuditLog;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use concoord::Bootstrap;
-use concoord_core::address::Address;
+use concoord_protocol::address::Address;
 
 use super::exit::{Exit, Failure};
 use super::output::note;

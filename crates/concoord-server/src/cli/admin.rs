@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use concoord_core::protocol::{AdminResponse, Answer, Request};
+use concoord_protocol::message::{AdminResponse, Answer, Request};
 
 use super::exit::{Exit, Failure};
 use super::replica_connection::ReplicaConnection;

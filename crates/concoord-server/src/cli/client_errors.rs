@@ -1,8 +1,8 @@
 //! Converts errors of the client library to exit codes and messages.
 
 use concoord::Error;
-use concoord_core::value::{Exception, Value};
 use concoord_gateway::json::to_json;
+use concoord_protocol::value::{Exception, Value};
 
 use super::cluster_options::UNREACHABLE_ADVICE;
 use super::exit::{Exit, Failure};

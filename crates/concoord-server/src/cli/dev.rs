@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use concoord::{Interface, Method};
 use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
-use concoord_core::objects::{self, counter};
+use concoord_core::objects::counter;
 use concoord_gateway::{FaultInjection, GatewayConfig};
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -72,7 +72,7 @@ pub(super) fn run(
     let python = python::choose(options.python.as_deref(), installed);
     // Load the class first, so that a mistake in it is reported once and not by each replica.
     replica::check_spelling(&options.class)?;
-    let interface = match objects::interface(&options.class) {
+    let interface = match concoord_protocol::builtin::interface(&options.class) {
         Some(built_in) => built_in.clone(),
         None => {
             let spec =

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use concoord_core::view::{Member, View};
 use concoord_dns::{Zone, parse_domain};
+use concoord_protocol::view::{Member, View};
 
 use super::cluster_options::ClusterOptions;
 use super::exit::{Exit, Failure};

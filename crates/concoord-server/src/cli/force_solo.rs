@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use concoord::Status;
-use concoord_core::protocol::{AdminRequest, Request};
-use concoord_core::view::View;
+use concoord_protocol::message::{AdminRequest, Request};
+use concoord_protocol::view::View;
 
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{Exit, Failure};

@@ -10,10 +10,10 @@ use concoord_auth::{
     ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
     Token, TokenError, write_token,
 };
-use concoord_core::address::Address;
-use concoord_core::protocol::{KeyChange, REVOKE, Request};
-use concoord_core::view::Member;
 use concoord_os::Destination;
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{KeyChange, REVOKE, Request};
+use concoord_protocol::view::Member;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

@@ -3,9 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use concoord::{Client, Options as ClientOptions, Value};
-use concoord_core::objects;
-use concoord_core::protocol::HELD;
 use concoord_gateway::json::to_json;
+use concoord_protocol::message::HELD;
 use serde_json::Value as Json;
 
 use super::cluster_options::ClusterOptions;
@@ -87,7 +86,7 @@ pub(super) fn head(first: &[&str]) -> Vec<String> {
 /// Returns the full name of a class. A built-in class may be given without its module, in any case:
 /// `Lock` or `lock`.
 pub(super) fn full_class(name: &str) -> String {
-    for class in objects::class_names() {
+    for class in concoord_protocol::builtin::class_names() {
         if class.rsplit('.').next().is_some_and(|short| short.eq_ignore_ascii_case(name)) {
             return class.to_owned();
         }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use concoord::Bootstrap;
-use concoord_core::address::Address;
-use concoord_core::protocol::{AdminRequest, MemberSelector, Request};
-use concoord_core::view::{ReplicaId, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
+use concoord_protocol::view::{ReplicaId, View};
 use serde_json::json;
 
 use super::cluster_options::{ClusterOptions, with_address};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
-use concoord_core::protocol::{DESCRIBE, LIST};
 use concoord_gateway::json::to_json;
+use concoord_protocol::message::{DESCRIBE, LIST};
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::ClusterOptions;

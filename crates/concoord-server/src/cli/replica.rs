@@ -13,9 +13,9 @@ use clap::builder::RangedI64ValueParser;
 use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
-use concoord_core::address::Address;
 use concoord_core::objects;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
+use concoord_protocol::address::Address;
 use concoord_route53::Route53Spec;
 use rustix::process::{Pid, Signal, getppid};
 use strsim::jaro_winkler;
@@ -296,7 +296,8 @@ pub(super) fn check_spelling(class: &str) -> Result<(), Failure> {
     }
     let name = |class: &str| class.rsplit('.').next().unwrap_or_default().to_lowercase();
     let similarity = |known: &str| jaro_winkler(&name(known), &name(class));
-    let closest = objects::class_names().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    let closest = concoord_protocol::builtin::class_names()
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     match closest.filter(|closest| similarity(closest) > SIMILARITY_MIN) {
         Some(closest) => {
             let text = format!("there is no class {class}: did you mean {closest}?");
@@ -534,7 +535,7 @@ mod tests {
         {
             check_spelling(&format!("concoord.object.{class}")).unwrap();
         }
-        for class in objects::class_names().chain(["counters.Counter"]) {
+        for class in concoord_protocol::builtin::class_names().chain(["counters.Counter"]) {
             check_spelling(class).unwrap();
         }
     }

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::{Bootstrap, transport};
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{ClientHello, Hello, Welcome, read_message};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{ClientHello, Hello, Welcome, read_message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::LocalRuntime;

@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use concoord_auth::{KeyStore, Signature, Signed};
 use concoord_core::durable::{Snapshot, SnapshotSummary};
-use concoord_core::protocol::{AdminResponse, Answer, Request, SnapshotHeader};
-use concoord_core::snapshot::{self, SnapshotError, SnapshotMetadata, Writer};
+use concoord_core::snapshot::{self, SnapshotError, Writer};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 

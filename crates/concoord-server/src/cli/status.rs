@@ -4,8 +4,8 @@ use std::thread;
 use std::time::Duration;
 
 use concoord::{Attempts, Error, Status, status_of};
-use concoord_core::address::Address;
-use concoord_core::view::{Cause, Member, RemovalReason, Removed, Role, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
@@ -357,7 +357,7 @@ fn removed_to_json(removed: &Removed) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use concoord_core::view::{ClusterId, ForkPoint, ReplicaId};
+    use concoord_protocol::view::{ClusterId, ForkPoint, ReplicaId};
 
     use super::*;
 

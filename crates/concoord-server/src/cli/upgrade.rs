@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
-use concoord_core::code::Code;
-use concoord_core::protocol::{GET_CODE, UPGRADE};
-use concoord_core::version::Version;
-use concoord_core::view::View;
+use concoord_protocol::code::Code;
+use concoord_protocol::message::{GET_CODE, UPGRADE};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::View;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -178,8 +178,8 @@ fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failur
 
 #[cfg(test)]
 mod tests {
-    use concoord_core::version::Versions;
-    use concoord_core::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
+    use concoord_protocol::version::Versions;
+    use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
 
     use super::*;
 

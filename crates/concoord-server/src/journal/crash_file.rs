@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
-use concoord_core::view::ReplicaId;
+use concoord_protocol::view::ReplicaId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -35,9 +35,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use concoord_core::call::CallId;
 use concoord_core::replica::WorkerAction;
-use concoord_core::view::ReplicaId;
+use concoord_protocol::call::CallId;
+use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 
 use super::crash_file::CrashFile;

@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
-use concoord_core::limits::LOG_BYTES_MAX;
-use concoord_core::protocol::{HostedCall, SKIPPED, ToWorker, write_frame};
 use concoord_core::replica::WorkerAction;
+use concoord_protocol::limits::LOG_BYTES_MAX;
+use concoord_protocol::message::{HostedCall, SKIPPED, ToWorker, write_frame};
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the core requests one earlier, which serves as well.

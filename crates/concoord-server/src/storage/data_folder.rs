@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use concoord_core::address::Address;
-use concoord_core::view::ReplicaId;
 use concoord_core::wal;
+use concoord_protocol::address::Address;
+use concoord_protocol::view::ReplicaId;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
 use super::{FolderOwner, StorageError};

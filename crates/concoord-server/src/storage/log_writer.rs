@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use concoord_core::durable::{Persist, Record, Snapshot};
-use concoord_core::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use concoord_core::wal::{Next, WalWriter};
+use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::StorageEvent;

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, BufReader};
 
 use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
-use concoord_core::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use concoord_core::snapshot::{self, SnapshotError};
 use concoord_core::wal::{self, Log, Scan, ScanError, WalWriter};
+use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 
 use super::StorageError;
 use super::data_folder::{DataFolder, Identity};

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 
 use concoord_core::durable::Snapshot;
-use concoord_core::snapshot::{self, SnapshotMetadata};
+use concoord_core::snapshot;
+use concoord_protocol::message::SnapshotMetadata;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;

@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::code::{Code, Migration, Sources};
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{FromWorker, ToWorker, read_message, take_frame, write_frame};
-use concoord_core::version::Version;
+use concoord_protocol::code::{Code, Migration, Sources};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{FromWorker, ToWorker, read_message, take_frame, write_frame};
+use concoord_protocol::version::Version;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::UnixStream;

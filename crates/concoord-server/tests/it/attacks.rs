@@ -11,15 +11,16 @@ use bytes::{Bytes, BytesMut};
 use concoord::proxy::Counter;
 use concoord_auth::tls::server_config;
 use concoord_auth::{Channel, ClusterKey, Identity, KeyRing, Token};
-use concoord_core::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionPassword};
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
 use concoord_core::objects::{lock, map};
-use concoord_core::protocol::{
+use concoord_core::peer::PeerMessage;
+use concoord_protocol::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionPassword};
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
+use concoord_protocol::message::{
     AdminRequest, AdminResponse, Answer, ClientHello, GET_CODE, Hello, KeyChange, MemberSelector,
-    PREAMBLE, PeerHello, PeerMessage, Purpose, REVOKE, Request, UPGRADE, Welcome, write_frame,
+    PREAMBLE, PeerHello, Purpose, REVOKE, Request, UPGRADE, Welcome, write_frame,
 };
-use concoord_core::view::{ClusterId, Member, ReplicaId, View};
+use concoord_protocol::view::{ClusterId, Member, ReplicaId, View};
 use concoord_test::until;
 use socket2::{Domain, Socket, Type};
 

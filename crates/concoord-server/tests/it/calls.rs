@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use concoord_core::view::Role;
+use concoord_protocol::view::Role;
 use concoord_test::until;
 
 use crate::client::Client;

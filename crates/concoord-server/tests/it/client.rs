@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use concoord_auth::{Channel, Token};
-use concoord_core::call::{Call, Outcome, SessionId, SessionPassword};
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{
+use concoord_protocol::call::{Call, Outcome, SessionId, SessionPassword};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{
     Answer, ClientHello, Hello, PREAMBLE, Request, Status, Welcome, read_message, take_frame,
     write_frame,
 };
-use concoord_core::value::Value;
+use concoord_protocol::value::Value;
 use concoord_test::SOON;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

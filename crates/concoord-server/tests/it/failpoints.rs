@@ -18,8 +18,8 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use concoord::{Client, Options, Status, status_of};
-use concoord_core::protocol::{ClientHello, Hello, PREAMBLE, Request, write_frame};
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::message::{ClientHello, Hello, PREAMBLE, Request, write_frame};
+use concoord_protocol::value::{Arguments, Value};
 use concoord_server::{ObjectSpec, ReplicaConfig, WorkerSpec, run, runtime};
 use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;

@@ -5,12 +5,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{Call, Outcome, Refusal, SessionId};
-use concoord_core::limits::{
+use concoord_protocol::call::{Call, Outcome, Refusal, SessionId};
+use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT,
     LOG_HELD_BYTES_MAX, PEER_UNREAD_BYTES_MAX,
 };
-use concoord_core::protocol::{
+use concoord_protocol::message::{
     Answer, ClientHello, HEADER_BYTES, Hello, PREAMBLE, Request, Welcome, write_frame,
 };
 use concoord_test::{SOON, until};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
-use concoord_core::call::{Outcome, Refusal};
+use concoord_protocol::call::{Outcome, Refusal};
 use concoord_server::{ObjectSpec, WorkerSpec};
 use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use bytes::BytesMut;
-use concoord_core::limits::{CLIENT_FRAME_BYTES_MAX, HELLO_BYTES_MAX};
-use concoord_core::protocol::{ClientHello, Hello, PREAMBLE, Request, Welcome, write_frame};
-use concoord_core::version::{Version, Versions};
+use concoord_protocol::limits::{CLIENT_FRAME_BYTES_MAX, HELLO_BYTES_MAX};
+use concoord_protocol::message::{ClientHello, Hello, PREAMBLE, Request, Welcome, write_frame};
+use concoord_protocol::version::{Version, Versions};
 use concoord_test::until;
 
 use crate::client::Client;

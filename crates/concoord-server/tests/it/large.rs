@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client as Caller;
 use concoord::{Arguments, CallOptions, ObjectName, Options, Value};
-use concoord_core::call::{Call, Outcome};
-use concoord_core::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
 use concoord_core::objects::map;
-use concoord_core::protocol::{Answer, Request};
+use concoord_protocol::call::{Call, Outcome};
+use concoord_protocol::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
+use concoord_protocol::message::{Answer, Request};
 use concoord_test::SOON;
 use tempfile::TempDir;
 use tokio::task::JoinSet;

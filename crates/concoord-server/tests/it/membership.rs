@@ -8,9 +8,10 @@ use std::time::Duration;
 use concoord::proxy::Counter;
 use concoord_auth::Channel;
 use concoord_auth::tls::server_config;
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::protocol::{Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Welcome};
-use concoord_core::view::{Member, ReplicaId};
+use concoord_core::peer::PeerMessage;
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::message::{Hello, PREAMBLE, PeerHello, Purpose, Welcome};
+use concoord_protocol::view::{Member, ReplicaId};
 use concoord_test::{SOON, until};
 use rustix::process::Signal;
 

@@ -4,8 +4,8 @@ use std::net::{IpAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use concoord::{Value, status_of};
-use concoord_core::call::Outcome;
-use concoord_core::protocol::Answer;
+use concoord_protocol::call::Outcome;
+use concoord_protocol::message::Answer;
 use concoord_server::ReplicaConfig;
 use concoord_test::{SOON, until};
 

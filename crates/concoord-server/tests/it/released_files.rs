@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use concoord_core::version::Version;
+use concoord_protocol::version::Version;
 use concoord_test::SOON;
 
 use crate::processes::{Host, client, concoord};

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
 
-use concoord_core::view::{Change, ClusterId, ForkPoint, Member, ReplicaId, View};
 use concoord_dns::{Transport, Zone, respond};
+use concoord_protocol::view::{Change, ClusterId, ForkPoint, Member, ReplicaId, View};
 use domain::base::Message;
 
 /// A zone whose answers exceed a datagram.

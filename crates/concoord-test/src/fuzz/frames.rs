@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 
 use bytes::{BufMut, BytesMut};
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{
-    Answer, FromWorker, HEADER_BYTES, Hello, PeerMessage, Received, Request, ToWorker, Transfer,
-    Welcome, announced, read_message, take_frame, write_frame,
+use concoord_core::peer::{PeerMessage, Received, Transfer};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{
+    Answer, FromWorker, HEADER_BYTES, Hello, Request, ToWorker, Welcome, announced, read_message,
+    take_frame, write_frame,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;

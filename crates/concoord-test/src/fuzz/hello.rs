@@ -1,14 +1,14 @@
 //! The first message of an untrusted peer or client, and the answer of a replica.
 
 use bytes::BytesMut;
-use concoord_core::fingerprint::Fingerprint;
-use concoord_core::limits::HELLO_BYTES_MAX;
-use concoord_core::protocol::{
-    Hello, PREAMBLE, PeerHello, PeerMessage, Purpose, Status, Welcome, read_message, take_frame,
-    write_frame,
-};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Config, Event, Replica};
-use concoord_core::view::ReplicaId;
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::limits::HELLO_BYTES_MAX;
+use concoord_protocol::message::{
+    Hello, PREAMBLE, PeerHello, Purpose, Status, Welcome, read_message, take_frame, write_frame,
+};
+use concoord_protocol::view::ReplicaId;
 
 use super::input::Input;
 use super::recovery::{config, hosting, live, member};

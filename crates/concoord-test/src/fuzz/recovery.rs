@@ -5,12 +5,13 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::call::{Call, ConnectionId, SessionId};
 use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::objects::counter::Counter;
-use concoord_core::protocol::{PeerMessage, Request, Welcome};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
-use concoord_core::view::{Member, ReplicaId};
+use concoord_protocol::call::{Call, ConnectionId, SessionId};
+use concoord_protocol::message::{Request, Welcome};
+use concoord_protocol::view::{Member, ReplicaId};
 
 use super::input::Input;
 

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use concoord_core::durable::Snapshot;
-use concoord_core::snapshot::{SnapshotMetadata, read, read_metadata, write};
-use concoord_core::view::ClusterId;
+use concoord_core::snapshot::{read, read_metadata, write};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::view::ClusterId;
 
 use super::input::Input;
 

@@ -1,9 +1,9 @@
 //! Values and arguments, from untrusted clients.
 
-use concoord_core::call::{CallId, SessionId};
 use concoord_core::object::{Context, Step};
 use concoord_core::objects;
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::value::{Arguments, Value};
 
 /// A value that can be decoded has exactly one encoding, and calls with it never panic.
 pub fn run(bytes: &[u8]) {
@@ -25,7 +25,7 @@ pub fn run(bytes: &[u8]) {
 
 /// Calls each method of each class, on the object that the earlier calls have changed.
 fn call(arguments: &Arguments) {
-    for class in objects::class_names() {
+    for class in concoord_protocol::builtin::class_names() {
         let mut object = objects::built_in(class).expect("it is one of ours");
         for (number, method) in (1..).zip(&object.interface().methods) {
             let id = CallId { session: SessionId(1), sequence: number };

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes};
 use concoord_core::durable::{Record, RecordKind};
-use concoord_core::view::ReplicaId;
 use concoord_core::wal::{BLOCK, Folder, Log, Position, Scan, ScanError, WalWriter};
+use concoord_protocol::view::ReplicaId;
 
 use super::input::Input;
 

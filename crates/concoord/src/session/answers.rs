@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use concoord_core::address::Address;
-use concoord_core::call::{Outcome, Refusal};
-use concoord_core::protocol::{Answer, Welcome};
-use concoord_core::version::Versions;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::{Answer, Welcome};
+use concoord_protocol::version::Versions;
 
 use super::link::{Connection, Link};
 use super::{Query, Reply, Session};

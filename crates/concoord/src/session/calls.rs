@@ -36,15 +36,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::call::{
+use concoord_protocol::call::{
     Call, CallId, Guard, IdempotencyKey, ObjectName, Outcome, Refusal, SessionId,
 };
-use concoord_core::limits::{
+use concoord_protocol::interface::CREATE;
+use concoord_protocol::limits::{
     CONNECTION_BYTES_MAX, RECEIVED_MAX, SESSION_CALLS_MAX, SESSION_IDLE_REPLY_BYTES,
 };
-use concoord_core::object::CREATE;
-use concoord_core::protocol::{GET_OUTCOME, Request, write_frame};
-use concoord_core::view::ClusterId;
+use concoord_protocol::message::{GET_OUTCOME, Request, write_frame};
+use concoord_protocol::view::ClusterId;
 
 use super::Ticket;
 use super::creation::Creation;

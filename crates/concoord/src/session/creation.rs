@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use concoord_core::object::CREATE;
-use concoord_core::view::ClusterId;
+use concoord_protocol::interface::CREATE;
+use concoord_protocol::view::ClusterId;
 
 use super::NewCall;
 use crate::{Arguments, Error, reply};

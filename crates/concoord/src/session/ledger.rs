@@ -48,7 +48,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_core::call::{Call, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 
 pub(crate) use self::operation::LockOperation;
 use self::operation::Owner;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use concoord_auth::Channel;
-use concoord_core::address::Address;
-use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
-use concoord_core::protocol::{
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
+use concoord_protocol::message::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
 };
-use concoord_core::version::Versions;
+use concoord_protocol::version::Versions;
 
 use super::{Query, Session};
 use crate::Error;

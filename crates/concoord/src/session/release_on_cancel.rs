@@ -24,9 +24,9 @@
 //!
 //! Items that several callers took at the same time may come back in another order.
 
-use concoord_core::call::{Call, Guard, Outcome, SessionId};
-use concoord_core::object::PUT_BACK;
-use concoord_core::objects::{delayqueue, lockingqueue, priorityqueue, queue};
+use concoord_protocol::builtin;
+use concoord_protocol::call::{Call, Guard, Outcome, SessionId};
+use concoord_protocol::interface::PUT_BACK;
 
 use super::NewCall;
 use crate::{Arguments, Value};
@@ -114,10 +114,11 @@ impl ReleaseOnCancel {
     /// Returns the release of a method that takes an item from a built-in queue.
     pub(super) fn of_taking(class: &str, method: &str) -> Option<Self> {
         let (release, when) = match (class, method) {
-            (queue::CLASS | priorityqueue::CLASS | delayqueue::CLASS, "get" | "get_nowait") => {
-                (PUT_BACK, ReleaseWhen::TookItem)
-            }
-            (lockingqueue::CLASS, "get") => ("release", ReleaseWhen::LeasedItem),
+            (
+                builtin::QUEUE | builtin::PRIORITY_QUEUE | builtin::DELAY_QUEUE,
+                "get" | "get_nowait",
+            ) => (PUT_BACK, ReleaseWhen::TookItem),
+            (builtin::LOCKING_QUEUE, "get") => ("release", ReleaseWhen::LeasedItem),
             _ => return None,
         };
         Some(Self { method: release.into(), when })

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::call::{CallId, Caller, SessionId};
+use concoord_protocol::call::{CallId, Caller, SessionId};
+use concoord_protocol::value::{Arguments, Exception, Value};
+
 use crate::object::{Context, Object, ObjectEffect, Output, Reply, Step};
-use crate::value::{Arguments, Exception, Value};
 
 pub(crate) type CallResult = Result<Value, Exception>;
 

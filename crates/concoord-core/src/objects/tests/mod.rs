@@ -3,10 +3,15 @@
 pub(super) mod harness;
 mod model;
 
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::interface::Method;
+use concoord_protocol::value::{Arguments, Exception, Value};
+
+use concoord_protocol::builtin::class_names;
+
 use super::*;
-use crate::call::{CallId, SessionId};
-use crate::object::{Context, Method, ObjectEffect, Reply, Step};
-use crate::value::{Arguments, Exception, Value};
+use crate::object::BoundCall;
+use crate::object::{Context, ObjectEffect, Reply, Step};
 
 #[test]
 fn every_declared_class_exists() {
@@ -70,9 +75,10 @@ fn method_without_implementation_raises_and_has_no_effect() {
             let before = object.snapshot();
             let mut effects = Vec::new();
             let mut context = Context::new(Step::default(), CallId::default(), 0, &mut effects);
-            let changed = object.call(&declared.bind("change", &key).unwrap(), &mut context);
+            let changed =
+                object.call(&BoundCall::new(declared, "change", &key).unwrap(), &mut context);
             assert_eq!(changed.expect_err(class).name, "NotImplementedError");
-            let seen = object.query(&declared.bind("look", &key).unwrap());
+            let seen = object.query(&BoundCall::new(declared, "look", &key).unwrap());
             assert_eq!(seen.expect_err(class).name, "NotImplementedError");
             assert_eq!((object.snapshot(), effects), (before, vec![]), "{class}");
         });

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use concoord_protocol::call::{CallId, Caller};
+use concoord_protocol::value::Value;
+
 use super::harness::{ObjectHarness, SeededRandom, thread};
-use crate::call::{CallId, Caller};
 use crate::object::Object;
-use crate::value::Value;
 
 /// A pair of methods that acquire and release the object.
 struct Mode {

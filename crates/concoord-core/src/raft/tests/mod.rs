@@ -1,6 +1,7 @@
+use concoord_protocol::limits::LOG_BYTES_MAX;
+use concoord_protocol::view::RemovalReason;
+
 use super::*;
-use crate::limits::LOG_BYTES_MAX;
-use crate::view::RemovalReason;
 
 /// Three voters. The tests deliver their messages.
 struct Trio(Vec<Consensus>);

@@ -1,8 +1,11 @@
 //! Calls with idempotency keys.
 
+use concoord_protocol::call::IdempotencyKey;
+use concoord_protocol::limits::{
+    CLIENT_KEYED_BYTES_MAX, IDEMPOTENCY_KEY_LIFETIME, RESULT_BYTES_MAX,
+};
+
 use super::*;
-use crate::call::IdempotencyKey;
-use crate::limits::{CLIENT_KEYED_BYTES_MAX, IDEMPOTENCY_KEY_LIFETIME, RESULT_BYTES_MAX};
 
 const REPEATED: Outcome = Outcome::Refused(Refusal::Repeated);
 

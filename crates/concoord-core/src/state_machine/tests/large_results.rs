@@ -1,9 +1,10 @@
 //! Tests of results that are too large for a reply.
 
+use concoord_protocol::limits::RESULT_BYTES_MAX;
+use concoord_protocol::value::Exception;
+use concoord_protocol::version::Version;
+
 use super::*;
-use crate::limits::RESULT_BYTES_MAX;
-use crate::value::Exception;
-use crate::version::Version;
 
 fn too_large(words: &str) -> Outcome {
     let words = format!("the result takes {words} bytes, {RESULT_BYTES_MAX} is the most");

@@ -1,7 +1,8 @@
 //! Fencing tokens of a state that lacks steps of its cluster.
 
+use concoord_protocol::version::Version;
+
 use super::*;
-use crate::version::Version;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

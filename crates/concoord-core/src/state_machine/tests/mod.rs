@@ -7,17 +7,18 @@ mod spellings;
 
 use std::time::Duration;
 
+use concoord_protocol::call::{Guard, Origin};
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::interface::Method;
+use concoord_protocol::limits::DEFERRED_BYTES_MAX;
+use concoord_protocol::limits::OBJECTS_MAX;
+use concoord_protocol::message::{GET_OUTCOME, UPGRADE};
+use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::view::{Cause, ClusterId, ForkPoint, Member};
+
 use super::*;
-use crate::call::{Guard, Origin};
-use crate::fingerprint::Fingerprint;
-use crate::limits::DEFERRED_BYTES_MAX;
-use crate::limits::OBJECTS_MAX;
-use crate::object::Method;
 use crate::objects::counter::Counter;
 use crate::objects::{self};
-use crate::protocol::{GET_OUTCOME, UPGRADE};
-use crate::value::{Arguments, Value};
-use crate::view::{Cause, ClusterId, ForkPoint, Member};
 
 /// A machine, and the effects of the last entry. After each entry it is compared with a copy that
 /// starts from a snapshot.
@@ -440,7 +441,7 @@ fn watch_on_a_class_without_changes_is_refused() {
     let mut harness = Harness::new();
     harness.call(1, 1, &lock("a"), "__concoordwatch__");
     let words = "Lock sends no changes, so it can't be watched";
-    let error = native::raised(crate::value::Exception::builtin("TypeError", words));
+    let error = native::raised(concoord_protocol::value::Exception::builtin("TypeError", words));
     assert_eq!(harness.replies(), [(1, 1, error)]);
     assert_eq!(harness.machine.find(&lock("a")), None);
 }
@@ -449,7 +450,7 @@ fn watch_on_a_class_without_changes_is_refused() {
 fn watched_object_can_be_created_later() {
     let mut harness = Harness::new();
     // Only this version accepts the watch of a semaphore.
-    harness.machine.state.view.version = crate::version::Version::V1;
+    harness.machine.state.view.version = concoord_protocol::version::Version::V1;
     let semaphore = ObjectName { class: objects::semaphore::CLASS.into(), name: "a".into() };
     harness.call(1, 1, &semaphore, "__concoordwatch__");
     let watched = harness.machine.find(&semaphore);
@@ -632,7 +633,7 @@ fn names_can_be_used_without_limit_if_their_objects_are_deleted() {
 fn unused_object_is_deleted() {
     let mut harness = Harness::new();
     // Only this version accepts the watch of a lock.
-    harness.machine.state.view.version = crate::version::Version::V1;
+    harness.machine.state.view.version = concoord_protocol::version::Version::V1;
     let is_there = |harness: &Harness| harness.machine.find(&lock("a")).is_some();
     harness.call(1, 1, &lock("a"), "acquire");
     harness.call(2, 1, &lock("a"), "acquire");
@@ -694,7 +695,13 @@ fn revocation_has_the_latest_time_of_leader_operator_and_earlier_revocations() {
     harness.time = 100;
     for (sequence, operator_ms, expected) in [(1, 50, 100), (2, 300, 300), (3, 200, 300)] {
         let arguments = vec!["web".into(), Value::Int(operator_ms)];
-        harness.call_with(1, sequence, &ObjectName::default(), crate::protocol::REVOKE, arguments);
+        harness.call_with(
+            1,
+            sequence,
+            &ObjectName::default(),
+            concoord_protocol::message::REVOKE,
+            arguments,
+        );
         assert_eq!(harness.machine.state.revocations["web"], expected);
     }
 }
@@ -721,7 +728,7 @@ fn read_in_the_log_does_not_create_a_watched_object() {
         ..Call::default()
     };
     harness.apply(Command::Call(Call { session: SessionId(1), sequence: 2, ..read }));
-    harness.call_with(2, 1, &object, crate::object::CREATE, vec![Value::Int(5)]);
+    harness.call_with(2, 1, &object, concoord_protocol::interface::CREATE, vec![Value::Int(5)]);
     harness.call(2, 2, &object, "getvalue");
     assert_eq!(harness.replies(), [(2, 2, Outcome::Returned(Value::Int(5).encode().unwrap()))]);
 }

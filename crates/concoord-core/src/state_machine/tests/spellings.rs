@@ -1,8 +1,9 @@
 //! Tests of keys and compared values that have several spellings.
 
+use concoord_protocol::version::Version;
+
 use super::*;
 use crate::objects::{atomicreference, group_membership, map};
-use crate::version::Version;
 
 const PYTHON: &str = "2026-01-31T10:00:00+00:00";
 const JAVASCRIPT: &str = "2026-01-31T10:00:00.000Z";
@@ -63,8 +64,8 @@ fn spellings() -> Vec<(Value, Value)> {
     let tuple = |text| Value::Tuple(vec![Value::Int(1), at(text)]);
     let set = |texts: &[&str]| Value::FrozenSet(texts.iter().copied().map(at).collect());
     let dataclass = |fields: [(&str, Value); 2]| {
-        Value::Instance(Box::new(crate::value::Instance {
-            kind: crate::value::InstanceKind::Dataclass,
+        Value::Instance(Box::new(concoord_protocol::value::Instance {
+            kind: concoord_protocol::value::InstanceKind::Dataclass,
             hashable: true,
             ordered: false,
             module: "shop".into(),

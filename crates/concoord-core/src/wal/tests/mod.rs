@@ -1,9 +1,9 @@
 use bytes::Bytes;
+use concoord_protocol::limits::SEGMENT_BYTES;
 
 use super::layout::{BATCH_HEADER, Start};
 use super::*;
 use crate::durable::{Record, RecordKind};
-use crate::limits::SEGMENT_BYTES;
 
 const FOLDER: Folder = Folder { replica: ReplicaId(0x1234), data: 0xfeed_beef };
 

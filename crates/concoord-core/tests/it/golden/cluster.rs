@@ -6,11 +6,12 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use concoord_core::address::Address;
 use concoord_core::durable::Snapshot;
-use concoord_core::protocol::{PeerMessage, Purpose};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
-use concoord_core::view::{Member, Process, ReplicaId, Role, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::message::Purpose;
+use concoord_protocol::view::{Member, Process, ReplicaId, Role, View};
 
 use super::describe::Printed;
 use super::golden_counter::{COUNTER, Counter};

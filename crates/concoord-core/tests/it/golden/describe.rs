@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use concoord_core::protocol::DivergenceMessage;
-use concoord_core::protocol::{AdminRequest, PeerMessage};
+use concoord_core::peer::DivergenceMessage;
+use concoord_core::peer::PeerMessage;
+use concoord_protocol::message::AdminRequest;
 
 /// What the sender of a stream has printed before.
 #[derive(Clone, Debug, Default)]

@@ -5,8 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use concoord_core::error::RestoreError;
 use concoord_core::object::BoundCall;
-use concoord_core::object::{Context, Interface, Method, Object, Output, Reply, Restore};
-use concoord_core::value::{Exception, Value};
+use concoord_core::object::{Context, Object, Output, Reply, Restore};
+use concoord_protocol::interface::{Interface, Method};
+use concoord_protocol::value::{Exception, Value};
 
 /// A counter, which the scripts can read directly.
 #[derive(Clone, Default)]

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use concoord_core::address::Address;
-use concoord_core::call::ConnectionId;
-use concoord_core::protocol::{PeerMessage, Purpose, Welcome};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::Event;
-use concoord_core::view::ReplicaId;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::message::{Purpose, Welcome};
+use concoord_protocol::view::ReplicaId;
 
 use super::cluster::{Cluster, LATENCY, Step};
 use super::describe::describe;

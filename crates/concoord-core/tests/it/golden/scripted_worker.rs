@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use concoord_core::call::{CallId, Outcome, Refusal};
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
-use concoord_core::protocol::{HostedCall, STEPS, StepProgress};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::message::{HostedCall, STEPS, StepProgress};
+use concoord_protocol::value::{Arguments, Value};
 
 use super::cluster::{Cluster, Step};
 use super::golden_counter::Counter;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_core::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
 use concoord_core::durable::Snapshot;
 use concoord_core::objects::lock;
-use concoord_core::protocol::{AdminRequest, AdminResponse, Answer, Request, UPGRADE};
 use concoord_core::replica::Event;
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
+use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request, UPGRADE};
+use concoord_protocol::value::{Arguments, Value};
 
 use super::cluster::Cluster;
 use super::describe::describe_request;

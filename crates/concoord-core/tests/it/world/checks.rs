@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_core::call::Outcome;
-use concoord_core::protocol::Answer;
 use concoord_core::replica::{Action, Replica};
-use concoord_core::view::{ClusterId, ReplicaId, View};
+use concoord_protocol::call::Outcome;
+use concoord_protocol::message::Answer;
+use concoord_protocol::view::{ClusterId, ReplicaId, View};
 
 use super::World;
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::call::{Call, ConnectionId, Outcome, Refusal, SessionId};
-use concoord_core::protocol::{Answer, ClientHello, Request, UPGRADE, Welcome};
 use concoord_core::replica::Event;
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::{Call, ConnectionId, Outcome, Refusal, SessionId};
+use concoord_protocol::message::{Answer, ClientHello, Request, UPGRADE, Welcome};
+use concoord_protocol::value::{Arguments, Value};
 
 use super::{SimEvent, Time, World};
 use crate::history::{Kind, Operation, VERSIONS};

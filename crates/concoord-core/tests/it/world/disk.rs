@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use concoord_core::address::Address;
 use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::replica::Event;
-use concoord_core::snapshot::{self, SnapshotMetadata};
-use concoord_core::view::ReplicaId;
+use concoord_core::snapshot;
 use concoord_core::wal::{BLOCK, Folder, Log, Scan, WalWriter};
+use concoord_protocol::address::Address;
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::view::ReplicaId;
 use concoord_test::Random;
 
 use super::{SimEvent, Time, World};

@@ -1,10 +1,10 @@
 //! Reads the state of the simulated cluster, and tells which replicas it can lose.
 
-use concoord_core::address::Address;
 use concoord_core::error::FatalError;
-use concoord_core::protocol::Answer;
 use concoord_core::replica::{Replica, StopReason};
-use concoord_core::view::{ReplicaId, Role, View};
+use concoord_protocol::address::Address;
+use concoord_protocol::message::Answer;
+use concoord_protocol::view::{ReplicaId, Role, View};
 
 use super::{Node, World};
 

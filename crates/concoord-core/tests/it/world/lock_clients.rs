@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use concoord_core::call::SessionId;
-use concoord_core::call::{Call, CallId, ConnectionId, Guard, ObjectName, Outcome, Refusal};
-use concoord_core::protocol::{Answer, ClientHello, Request, Welcome};
 use concoord_core::replica::Event;
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::SessionId;
+use concoord_protocol::call::{Call, CallId, ConnectionId, Guard, ObjectName, Outcome, Refusal};
+use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
+use concoord_protocol::value::{Arguments, Value};
 
 use super::{SimEvent, Time, World};
 

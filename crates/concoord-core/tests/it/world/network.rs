@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use concoord_core::address::Address;
-use concoord_core::call::ConnectionId;
-use concoord_core::limits::FRAME_BYTES_MAX;
-use concoord_core::protocol::{PeerMessage, Purpose, Welcome, write_frame};
+use concoord_core::peer::PeerMessage;
 use concoord_core::replica::Event;
-use concoord_core::view::ReplicaId;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{Purpose, Welcome, write_frame};
+use concoord_protocol::view::ReplicaId;
 
 use super::{SimEvent, Time, World};
 

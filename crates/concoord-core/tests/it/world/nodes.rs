@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_core::address::Address;
 use concoord_core::error::{FatalError, RestoreError};
-use concoord_core::protocol::{AdminRequest, MemberSelector, Request};
 use concoord_core::replica::{Config, Event, Hosting, Replica};
-use concoord_core::version::Versions;
-use concoord_core::view::{Member, Process, ReplicaId};
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
+use concoord_protocol::version::Versions;
+use concoord_protocol::view::{Member, Process, ReplicaId};
 
 use super::disk::{Disk, End};
 use super::lock_clients::SESSION_TIMEOUT;

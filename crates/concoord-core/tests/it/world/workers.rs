@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use concoord_core::call::{CallId, Outcome, Refusal};
-use concoord_core::error::ExternalError;
 use concoord_core::object::{Context, Object, Reply, Restore, Step};
-use concoord_core::protocol::{HostedCall, LOST, StepProgress};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_core::value::{Arguments, Value};
+use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::{HostedCall, LOST, StepProgress};
+use concoord_protocol::value::{Arguments, Value};
 
 use super::migrations::Versions;
 use super::{SimEvent, World};

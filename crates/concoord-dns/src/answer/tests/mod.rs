@@ -1,6 +1,6 @@
 use std::net::Ipv4Addr;
 
-use concoord_core::view::{Change, ClusterId, ForkPoint, Member, ReplicaId, View};
+use concoord_protocol::view::{Change, ClusterId, ForkPoint, Member, ReplicaId, View};
 use domain::base::Name;
 use domain::rdata::AllRecordData;
 

@@ -1,4 +1,4 @@
-use concoord_core::view::{ClusterId, ForkPoint, Role};
+use concoord_protocol::view::{ClusterId, ForkPoint, Role};
 
 use super::*;
 

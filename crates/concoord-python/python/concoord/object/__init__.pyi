@@ -1,1 +1,1 @@
-../../../../concoord-core/src/objects/built_in.pyi
+../../../../concoord-protocol/src/builtin/built_in.pyi

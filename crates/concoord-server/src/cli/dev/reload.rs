@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{env, fs};
 
-use concoord_core::objects;
 use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -25,7 +24,7 @@ pub(super) type FileTimes = BTreeMap<PathBuf, SystemTime>;
 
 /// Runs `concoord upgrade` after each change. That command checks whether the code differs.
 pub(super) async fn upgrade_on_change(cluster: &DevCluster, mut known: FileTimes) {
-    while objects::interface(&cluster.class).is_none() {
+    while concoord_protocol::builtin::interface(&cluster.class).is_none() {
         sleep(POLL_INTERVAL).await;
         let files = scan().await;
         if files != known {

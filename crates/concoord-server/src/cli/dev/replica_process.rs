@@ -7,8 +7,8 @@ use std::process::{ExitStatus, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord_core::address::Address;
 use concoord_gateway::ReplicaFault;
+use concoord_protocol::address::Address;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::sync::watch;

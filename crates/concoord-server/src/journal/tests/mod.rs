@@ -2,8 +2,8 @@
 
 mod restarts;
 
-use concoord_core::call::{CallId, SessionId};
-use concoord_core::protocol::{HostedCall, SKIPPED, read_message, take_frame};
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::message::{HostedCall, SKIPPED, read_message, take_frame};
 
 use super::requests::{JOURNAL_CALLS_MAX, calls_of};
 use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use concoord_core::view::ReplicaId;
+use concoord_protocol::view::ReplicaId;
 use concoord_test::Random;
 use tempfile::TempDir;
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use concoord_core::call::{Outcome, Refusal};
-use concoord_core::protocol::{HostedCall, StepProgress};
-use concoord_core::value::Value;
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::{HostedCall, StepProgress};
+use concoord_protocol::value::Value;
 use concoord_test::fake_worker::{self, CHANGED, HANGS_OF_SNAPSHOT};
 use tokio::task::LocalSet;
 

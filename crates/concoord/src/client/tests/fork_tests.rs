@@ -50,7 +50,7 @@ fn forked_child_releases_no_permit_of_its_parent() {
         let process = || PROCESS.get();
         let bootstrap = replica.address.to_string();
         let client = Client::connect_in(process, &bootstrap, options(LONG), &mut || false).unwrap();
-        let class = concoord_core::objects::semaphore::CLASS.into();
+        let class = concoord_protocol::builtin::SEMAPHORE.into();
         let object = Some(ObjectName { class, name: "jobs".into() });
         let call_options = CallOptions { object, updates_ledger: true, ..CallOptions::default() };
         let call = |method| {

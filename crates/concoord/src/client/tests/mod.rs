@@ -9,11 +9,11 @@ use std::sync::mpsc;
 use std::thread::{self, scope};
 use std::time::Instant;
 
-use concoord_core::call::{Call, Outcome, Refusal};
-use concoord_core::limits::ARGUMENT_BYTES_MAX;
-use concoord_core::object::Interface;
-use concoord_core::protocol::{Answer, Request, Welcome};
-use concoord_core::view::{Member, ReplicaId};
+use concoord_protocol::call::{Call, Outcome, Refusal};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
+use concoord_protocol::message::{Answer, Request, Welcome};
+use concoord_protocol::view::{Member, ReplicaId};
 
 use super::*;
 use crate::Exception;

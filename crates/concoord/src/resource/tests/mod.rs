@@ -3,8 +3,8 @@
 use std::sync::mpsc;
 use std::thread;
 
-use concoord_core::call::{Call, Outcome};
-use concoord_core::protocol::Answer;
+use concoord_protocol::call::{Call, Outcome};
+use concoord_protocol::message::Answer;
 
 use super::*;
 use crate::Options;

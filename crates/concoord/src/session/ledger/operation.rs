@@ -1,6 +1,6 @@
 //! The effect of each lock method on the ledger.
 
-use concoord_core::objects::{condition, election, lock, readwritelock, semaphore};
+use concoord_protocol::builtin;
 
 use crate::session::{ReleaseOnCancel, ReleaseWhen};
 
@@ -40,23 +40,28 @@ pub(crate) enum LockOperation {
 impl LockOperation {
     pub(crate) fn of(class: &str, method: &str) -> Self {
         let acquire =
-            |release, owner| Self::Acquire { release, owner, once: class == election::CLASS };
+            |release, owner| Self::Acquire { release, owner, once: class == builtin::ELECTION };
         match (class, method) {
-            (lock::CLASS, "acquire") => acquire("release", Owner::Session),
-            (lock::CLASS, "release") => Self::Release(Owner::Session),
-            (lock::REENTRANT | condition::CLASS, "acquire") => acquire("release", Owner::Caller),
-            (lock::REENTRANT | condition::CLASS, "release") | (condition::CLASS, RELEASE_ALL) => {
+            (builtin::LOCK, "acquire") => acquire("release", Owner::Session),
+            (builtin::LOCK, "release") => Self::Release(Owner::Session),
+            (builtin::RLOCK | builtin::CONDITION, "acquire") => acquire("release", Owner::Caller),
+            (builtin::RLOCK | builtin::CONDITION, "release")
+            | (builtin::CONDITION, RELEASE_ALL) => Self::Release(Owner::Caller),
+            (builtin::CONDITION, "wait") => Self::Wait,
+            (builtin::SEMAPHORE | builtin::BOUNDED_SEMAPHORE, "acquire") => {
+                acquire("release", Owner::Count)
+            }
+            (builtin::SEMAPHORE | builtin::BOUNDED_SEMAPHORE, "release") => {
+                Self::Release(Owner::Count)
+            }
+            (builtin::ELECTION, "campaign") => acquire("resign", Owner::Session),
+            (builtin::ELECTION, "resign") => Self::Release(Owner::Session),
+            (builtin::READ_WRITE_LOCK, "acquire_read") => acquire(RELEASE_READ, Owner::Caller),
+            (builtin::READ_WRITE_LOCK, "acquire_write") => acquire(RELEASE_WRITE, Owner::Caller),
+            (builtin::READ_WRITE_LOCK, RELEASE_READ | RELEASE_WRITE) => {
                 Self::Release(Owner::Caller)
             }
-            (condition::CLASS, "wait") => Self::Wait,
-            (semaphore::CLASS | semaphore::BOUNDED, "acquire") => acquire("release", Owner::Count),
-            (semaphore::CLASS | semaphore::BOUNDED, "release") => Self::Release(Owner::Count),
-            (election::CLASS, "campaign") => acquire("resign", Owner::Session),
-            (election::CLASS, "resign") => Self::Release(Owner::Session),
-            (readwritelock::CLASS, "acquire_read") => acquire(RELEASE_READ, Owner::Caller),
-            (readwritelock::CLASS, "acquire_write") => acquire(RELEASE_WRITE, Owner::Caller),
-            (readwritelock::CLASS, RELEASE_READ | RELEASE_WRITE) => Self::Release(Owner::Caller),
-            (readwritelock::CLASS, "downgrade") => Self::Downgrade,
+            (builtin::READ_WRITE_LOCK, "downgrade") => Self::Downgrade,
             _ => Self::Other,
         }
     }

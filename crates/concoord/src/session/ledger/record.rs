@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::thread;
 
-use concoord_core::call::Guard;
+use concoord_protocol::call::Guard;
 
 use super::operation::{self, Owner};
 use super::{KnownToken, Loss};

@@ -1,6 +1,6 @@
 //! Tests of objects that are created with arguments.
 
-use concoord_core::object::CREATE;
+use concoord_protocol::interface::CREATE;
 
 use super::*;
 use crate::{Arguments, Value};

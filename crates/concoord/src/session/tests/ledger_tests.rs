@@ -1,6 +1,6 @@
 //! Tests of the ledger when callers stop waiting, replies get lost and sessions end.
 
-use concoord_core::call::{Call, ObjectName};
+use concoord_protocol::call::{Call, ObjectName};
 
 use super::*;
 use crate::Value;

@@ -14,12 +14,12 @@ mod silence_tests;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use concoord_core::call::{CallId, Refusal};
-use concoord_core::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE, SESSION_CALLS_MAX};
-use concoord_core::protocol::{
+use concoord_protocol::call::{CallId, Refusal};
+use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE, SESSION_CALLS_MAX};
+use concoord_protocol::message::{
     Answer, ClientHello, Hello, PREAMBLE, Welcome, read_message, take_frame,
 };
-use concoord_core::version::Version;
+use concoord_protocol::version::Version;
 use concoord_test::Random;
 
 use super::link::{PROBE_DELAY, PROBE_TIMEOUT, STUCK_TIMEOUT};

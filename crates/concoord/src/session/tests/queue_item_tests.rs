@@ -1,8 +1,8 @@
 //! Tests of calls that take items from queues while their callers stop waiting.
 
-use concoord_core::call::{Call, ObjectName};
-use concoord_core::object::PUT_BACK;
-use concoord_core::objects::{lockingqueue, queue};
+use concoord_protocol::builtin;
+use concoord_protocol::call::{Call, ObjectName};
+use concoord_protocol::interface::PUT_BACK;
 
 use super::*;
 use crate::{Arguments, Value};
@@ -45,9 +45,9 @@ fn methods(calls: Vec<Call>) -> Vec<(String, Vec<Value>)> {
 fn item_of_a_cancelled_call_is_put_back() {
     let lease = Value::Tuple(vec![Value::Int(7), item()]);
     for (class, method, returned, release) in [
-        (queue::CLASS, "get", item(), (PUT_BACK, item())),
-        (queue::CLASS, "get_nowait", Value::None, (PUT_BACK, Value::None)),
-        (lockingqueue::CLASS, "get", lease, ("release", Value::Int(7))),
+        (builtin::QUEUE, "get", item(), (PUT_BACK, item())),
+        (builtin::QUEUE, "get_nowait", Value::None, (PUT_BACK, Value::None)),
+        (builtin::LOCKING_QUEUE, "get", lease, ("release", Value::Int(7))),
     ] {
         let mut harness = Harness::open(&[1]);
         let ticket = harness.take_item(class, method);
@@ -69,7 +69,7 @@ fn item_of_a_cancelled_call_is_put_back() {
 fn undelivered_item_is_put_back() {
     let mut harness = Harness::open(&[1]);
     // The cluster was started with this class, so the call does not name it.
-    harness.session.default_class = queue::CLASS.into();
+    harness.session.default_class = builtin::QUEUE.into();
     harness.take_item("", "get");
     assert_eq!(harness.received_calls().len(), 1);
     harness.return_value(2, &item());
@@ -81,7 +81,7 @@ fn undelivered_item_is_put_back() {
 #[test]
 fn call_without_an_item_puts_none_back() {
     let mut harness = Harness::open(&[1]);
-    let ticket = harness.take_item(queue::CLASS, "get");
+    let ticket = harness.take_item(builtin::QUEUE, "get");
     harness.received();
     harness.session.abandon(harness.now, ticket);
     harness.received();

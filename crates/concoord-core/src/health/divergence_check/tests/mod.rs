@@ -1,5 +1,6 @@
+use concoord_protocol::call::SessionId;
+
 use super::*;
-use crate::call::SessionId;
 
 const NOW: Duration = Duration::from_secs(1);
 

@@ -1,5 +1,6 @@
+use concoord_protocol::limits::RESULT_BYTES_MAX;
+
 use super::*;
-use crate::limits::RESULT_BYTES_MAX;
 use crate::objects::tests::harness::{ObjectHarness, SeededRandom, caller};
 
 fn map() -> ObjectHarness<Map> {

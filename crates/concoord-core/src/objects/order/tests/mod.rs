@@ -1,5 +1,6 @@
+use concoord_protocol::value::{Instance, InstanceKind};
+
 use super::*;
-use crate::value::{Instance, InstanceKind};
 
 fn key(value: Value) -> SortKey {
     SortKey::of(&value).unwrap()

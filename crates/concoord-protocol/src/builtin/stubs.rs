@@ -1,6 +1,6 @@
 //! Reads interfaces from Python stubs.
 //!
-//! `objects/built_in.pyi` declares the built-in objects, for replicas as well as for type checkers.
+//! `built_in.pyi` declares the built-in objects, for replicas as well as for type checkers.
 //! Decorators say where a method runs:
 //!
 //! - `_call`: replicas run it, and it may change the object;
@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Interface, Method, Parameter, ParameterKind, SPECIAL_METHODS};
+use crate::interface::{Interface, Method, Parameter, ParameterKind, SPECIAL_METHODS};
 
 /// Reads the public classes of `concoord.object` from its stubs. The result has them by their dotted
 /// names.

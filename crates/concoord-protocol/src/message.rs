@@ -9,24 +9,23 @@
 //!
 //! The side that connects first sends a [`Hello`]. The other one answers with a [`Welcome`]. Then
 //! - a client sends [`Request`]s and receives [`Answer`]s,
-//! - a replica sends [`PeerMessage`]s and receives nothing. Each replica connects to each other
+//! - a replica sends `PeerMessage`s, which the core defines, and receives nothing. Each replica connects to each other
 //!   one, so a stream has one direction, and its messages stay in order.
 //!
 //! A replica and its worker exchange frames with [`ToWorker`] and [`FromWorker`] over a socket
 //! pair. States are sent through separate pipes, so that calls don't wait behind them.
 
+mod backup;
 mod client;
 mod frame;
 mod hello;
-mod peer;
 mod worker;
 
+pub use self::backup::*;
 pub use self::client::*;
 pub use self::frame::*;
 pub use self::hello::*;
-pub use self::peer::*;
 pub use self::worker::*;
-pub use crate::snapshot::SnapshotHeader;
 
 /// The first bytes after the token. The last one numbers the format of [`Hello`] and [`Welcome`],
 /// which negotiate the [version](crate::version) of all other messages.

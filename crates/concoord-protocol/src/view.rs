@@ -287,7 +287,7 @@ impl View {
     }
 
     /// Whether a view from a snapshot has a voter, and numbers that can still grow.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.voters().next().is_some() && self.number.max(self.recovery_epoch) <= u64::MAX / 2
     }
 

@@ -160,7 +160,7 @@ pub struct Call {
     pub guard: Option<Box<Guard>>,
     /// The name of the object.
     pub object: ObjectName,
-    /// A public method, or a special one that [`crate::object::is_callable`] permits.
+    /// A public method, or a special one that [`crate::interface::is_callable`] permits.
     pub method: String,
     /// CBOR as [`crate::value::Arguments`] encodes it; empty for a call without arguments.
     pub arguments: Bytes,
@@ -176,7 +176,7 @@ impl Call {
     }
 
     /// Returns the approximate size in bytes.
-    pub(crate) const fn size(&self) -> usize {
+    pub const fn size(&self) -> usize {
         let words = self.method.len() + self.object.class.len() + self.object.name.len();
         self.arguments.len() + words + 8 * self.received.len() + 64
     }
@@ -286,7 +286,7 @@ pub enum Refusal {
     )]
     SessionQuota(String),
     /// An earlier call had the same [`IdempotencyKey`]. As the reply to
-    /// [`GET_OUTCOME`](crate::protocol::GET_OUTCOME): that call has not ended.
+    /// [`GET_OUTCOME`](crate::message::GET_OUTCOME): that call has not ended.
     #[error("the first call with this idempotency key is still in progress: repeat the request")]
     Repeated,
     /// An earlier call had the same key, and another object, method or arguments.

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
-use crate::object::Interface;
-use crate::snapshot::{SnapshotHeader, SnapshotMetadata};
+use crate::interface::Interface;
+use crate::message::{SnapshotHeader, SnapshotMetadata};
 use crate::view::{Member, ReplicaId, View};
 
 /// The method that starts a watch, or returns the changes after a step. Without such changes, the

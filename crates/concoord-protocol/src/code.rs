@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::address::Address;
 use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
-use crate::object::Interface;
+use crate::interface::Interface;
 use crate::value::{Arguments, Value};
 
 /// Source files by their relative paths, such as `shop/rules.py`. Their total size is at most
@@ -50,7 +50,7 @@ impl Code {
         postcard::from_bytes(bytes).ok()
     }
 
-    /// Returns the arguments of a call of [`UPGRADE`](crate::protocol::UPGRADE) that installs this
+    /// Returns the arguments of a call of [`UPGRADE`](crate::message::UPGRADE) that installs this
     /// code. The upgrade is aborted if it takes longer than `timeout`.
     #[must_use]
     pub fn upgrade_arguments(&self, timeout: Duration) -> Arguments {
@@ -59,7 +59,7 @@ impl Code {
     }
 
     /// Whether all read-only methods of `old` are read-only here, too.
-    pub(crate) fn keeps_read_only_methods(&self, old: &Self) -> bool {
+    pub fn keeps_read_only_methods(&self, old: &Self) -> bool {
         old.interfaces.iter().zip(&self.interfaces).all(|(old, new)| {
             old.methods.iter().all(|method| !method.read_only || new.is_read_only(&method.name))
         })

@@ -38,7 +38,7 @@ impl Value {
 }
 
 /// Whether an encoded value may have other spellings. This quick check rules out most values.
-pub(crate) fn may_vary(encoded: &[u8]) -> bool {
+pub fn may_vary(encoded: &[u8]) -> bool {
     may_vary_before(encoded, encoded.len())
 }
 
@@ -55,7 +55,7 @@ fn may_vary_before(encoded: &[u8], end: usize) -> bool {
 }
 
 /// Whether two valid encodings have the same normal form.
-pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     if one == other {
         return true;
     }
@@ -65,7 +65,7 @@ pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
 
 /// Returns the normal form of a valid encoding, without decoding it. Invalid dates, times and
 /// decimals stay as they are.
-pub(crate) fn normal(encoded: &[u8]) -> Vec<u8> {
+pub fn normal(encoded: &[u8]) -> Vec<u8> {
     let mut to = Vec::with_capacity(encoded.len());
     write_normal(&mut Decoder::new(encoded), &mut to).expect("the encoding is valid");
     to

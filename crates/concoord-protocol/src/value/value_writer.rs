@@ -39,7 +39,7 @@ impl SizeLimit {
     }
 
     /// Checks the size of a whole value.
-    pub(crate) const fn check(self, bytes: usize) -> Result<(), TooLarge> {
+    pub const fn check(self, bytes: usize) -> Result<(), TooLarge> {
         if bytes > self.bytes_max {
             return Err(TooLarge { bytes, max: self.bytes_max, is_exact: true });
         }
@@ -54,6 +54,12 @@ pub struct TooLarge {
     pub bytes: usize,
     max: usize,
     is_exact: bool,
+}
+
+impl From<TooLarge> for super::Exception {
+    fn from(size: TooLarge) -> Self {
+        Self::of("concoord.exception", "ResultTooLargeError", format!("the result takes {size}"))
+    }
 }
 
 impl fmt::Display for TooLarge {
@@ -124,7 +130,7 @@ impl ValueWriter {
     }
 
     /// Returns the encoded value of a writer with [`SizeLimit::NONE`].
-    pub(crate) fn into_bytes(self) -> Bytes {
+    pub fn into_bytes(self) -> Bytes {
         self.finish().expect("there is no limit")
     }
 
@@ -160,7 +166,7 @@ impl ValueWriter {
     }
 
     /// Begins a `str`. Its bytes follow.
-    pub(crate) fn begin_str(&mut self, length: usize) {
+    pub fn begin_str(&mut self, length: usize) {
         vec_write(self.0.str_len(length as u64));
     }
 
@@ -205,7 +211,7 @@ impl ValueWriter {
     }
 
     /// Writes bytes that are encoded already.
-    pub(crate) fn encoded(&mut self, bytes: &[u8]) {
+    pub fn encoded(&mut self, bytes: &[u8]) {
         self.0.writer_mut().append(bytes);
     }
 
@@ -226,7 +232,7 @@ impl ValueWriter {
     }
 
     /// Inserts the beginning of a value whose length was not known at first.
-    pub(crate) fn prepend(&mut self, begin: impl FnOnce(&mut Self)) {
+    pub fn prepend(&mut self, begin: impl FnOnce(&mut Self)) {
         let mut head = Self::new(SizeLimit::NONE);
         begin(&mut head);
         let buffer = self.0.writer_mut();

@@ -85,7 +85,7 @@ pub fn read_message<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<M, FrameE
 mod tests {
     use super::*;
     use crate::call::SessionId;
-    use crate::protocol::Request;
+    use crate::message::Request;
 
     #[test]
     fn frames_are_decoded_however_their_bytes_arrive() {

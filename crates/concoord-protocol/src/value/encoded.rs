@@ -11,9 +11,11 @@ use crate::limits::VALUE_DEPTH_MAX;
 
 /// The arguments of a call, each as valid bytes for [`Value::decode`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct EncodedArguments<'a> {
-    pub(crate) positional: Vec<&'a [u8]>,
-    pub(crate) keyword: Vec<(&'a str, &'a [u8])>,
+pub struct EncodedArguments<'a> {
+    /// The positional arguments.
+    pub positional: Vec<&'a [u8]>,
+    /// The keyword arguments, each with its name.
+    pub keyword: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> EncodedArguments<'a> {
@@ -21,7 +23,7 @@ impl<'a> EncodedArguments<'a> {
     ///
     /// # Errors
     /// The same as [`Arguments::decode`](super::Arguments::decode).
-    pub(crate) fn split(bytes: &'a [u8]) -> Result<Self, ValueError> {
+    pub fn split(bytes: &'a [u8]) -> Result<Self, ValueError> {
         let mut arguments = Self::default();
         if bytes.is_empty() {
             return Ok(arguments);

@@ -11,7 +11,7 @@
 
 mod encoded;
 mod instance;
-pub(crate) mod spelling;
+pub mod spelling;
 mod value_writer;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 use num_bigint::{BigInt, Sign};
 
-pub(crate) use self::encoded::EncodedArguments;
+pub use self::encoded::EncodedArguments;
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
 pub use self::value_writer::{Collection, SizeLimit, TooLarge, ValueWriter};

@@ -1,15 +1,15 @@
 //! The messages between replicas.
 
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::code::UpgradeId;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::AdminRequest;
+use concoord_protocol::message::SnapshotHeader;
+use concoord_protocol::view::{Member, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
-use super::AdminRequest;
-use crate::call::{CallId, SessionId};
-use crate::code::UpgradeId;
 use crate::entry::Command;
-use crate::error::ExternalError;
 use crate::raft::Envelope;
-use crate::snapshot::SnapshotHeader;
-use crate::view::{Member, ReplicaId, View};
 
 /// A message between replicas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub enum PeerMessage {
     /// to this one.
     WorkerProgress(u64),
     /// A message of the divergence check, within this recovery epoch and
-    /// [fork](crate::view::ForkPoint::id).
+    /// [fork](concoord_protocol::view::ForkPoint::id).
     Divergence(u64, u64, DivergenceMessage),
     /// For the leader: the sender has migrated its objects for this upgrade, or has failed to.
     Prepared(UpgradeId, Result<(), ExternalError>),
@@ -100,7 +100,7 @@ pub struct AnswerList {
     pub(crate) answers: Vec<(CallId, u32)>,
 }
 
-/// The first message on a connection for [`Purpose::Snapshot`](super::Purpose::Snapshot).
+/// The first message on a connection for [`Purpose::Snapshot`](concoord_protocol::message::Purpose::Snapshot).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Transfer {
     /// The message, without the state of its snapshot.

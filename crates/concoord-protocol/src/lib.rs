@@ -1,0 +1,17 @@
+//! What clients, replicas and workers of `ConCoord` say to each other: values, calls, interfaces,
+//! views, and the frames that carry them.
+//!
+//! A client needs nothing else of the system, and so builds no Raft.
+
+pub mod address;
+pub mod builtin;
+pub mod call;
+pub mod code;
+pub mod error;
+pub mod fingerprint;
+pub mod interface;
+pub mod limits;
+pub mod message;
+pub mod value;
+pub mod version;
+pub mod view;
