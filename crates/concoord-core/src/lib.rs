@@ -11,24 +11,11 @@
 //! [`replica::Action`]. So tests can simulate whole clusters, and repeat a simulation from its
 //! seed.
 
-mod base;
-pub mod durable;
-pub mod entry;
+pub mod builtin;
 pub mod error;
-mod events;
-mod health;
-mod membership;
+pub mod format;
+mod machine;
 pub mod object;
-pub mod objects;
 pub mod peer;
 pub mod raft;
-mod readiness;
 pub mod replica;
-mod requests;
-mod session;
-pub mod snapshot;
-mod snapshots;
-mod state_machine;
-mod upgrades;
-pub mod wal;
-mod witness;

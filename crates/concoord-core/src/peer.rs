@@ -8,7 +8,7 @@ use concoord_protocol::message::SnapshotHeader;
 use concoord_protocol::view::{Member, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
-use crate::entry::Command;
+use crate::format::entry::Command;
 use crate::raft::Envelope;
 
 /// A message between replicas.

@@ -66,7 +66,7 @@ pub(crate) use self::persistence::{Recovery, Replayed};
 pub(crate) use self::random::Random;
 use self::snapshot_offers::members_of;
 pub(crate) use self::snapshot_offers::{Audience, SnapshotPosition};
-use crate::durable::{Persist, Record, RecordKind, Snapshot};
+use crate::format::durable::{Persist, Record, RecordKind, Snapshot};
 
 /// The log of a cluster starts after the entry with this index. It is not 0, so that every new
 /// member needs a snapshot: no entry contains the first member.

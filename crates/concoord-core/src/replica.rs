@@ -26,6 +26,16 @@
 //! each other. This module passes the events to them. If one returns a result that concerns
 //! another, this module passes it on.
 
+mod base;
+mod events;
+mod health;
+mod membership;
+mod readiness;
+mod requests;
+mod snapshots;
+mod upgrades;
+mod witness;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,22 +51,21 @@ use concoord_protocol::message::{
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, Change, Member, ReplicaId, View};
 
-use crate::base::{Base, Phase, RejoinReason};
-use crate::durable::{Persist, Recovered, Snapshot};
-use crate::entry::{Command, Times, unpack};
+use self::base::{Base, Phase, RejoinReason};
+pub use self::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
+use self::health::{Health, Remedy};
+use self::membership::{Membership, Solo};
+use self::readiness::{NotReady, text};
+use self::requests::{Requests, Room};
+use self::snapshots::Snapshots;
+use self::upgrades::Upgrades;
 use crate::error::{FatalError, RestoreError};
-pub use crate::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
-use crate::health::{Health, Remedy};
-use crate::membership::{Membership, Solo};
+use crate::format::durable::{Persist, Recovered, Snapshot};
+use crate::format::entry::{Command, Times, unpack};
+pub use crate::machine::Hosting;
+use crate::machine::{Effect, Machine};
 use crate::peer::PeerMessage;
 use crate::raft::{Committed, Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
-use crate::readiness::{NotReady, text};
-use crate::requests::{Requests, Room};
-use crate::snapshots::Snapshots;
-pub use crate::state_machine::Hosting;
-use crate::state_machine::{Effect, Machine};
-use crate::upgrades::Upgrades;
-use crate::witness;
 
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
 const CHECK_TICKS: u64 = 20;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use concoord_core::builtin;
 use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
-use concoord_core::objects;
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::value::{Arguments, Exception, Value};
 use pyo3::exceptions::{PyAttributeError, PyValueError};
@@ -129,7 +129,7 @@ impl State {
 const SESSION: SessionId = SessionId(1);
 
 fn built_in(class: &str) -> PyResult<Box<dyn Object>> {
-    let object = objects::built_in(class);
+    let object = builtin::built_in(class);
     object.ok_or_else(|| PyAttributeError::new_err(format!("{class} does not come with concoord")))
 }
 

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concoord_core::durable::{Persist, Record, RecordKind};
+use concoord_core::format::durable::{Persist, Record, RecordKind};
 use concoord_server::storage::{FolderOwner, Storage, StorageEvent};
 use rustix::fs::OFlags;
 use tokio::runtime::Builder;

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use concoord_auth::Identity;
-use concoord_core::durable::Snapshot;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::call::{Access, Call, ConnectionId};
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};

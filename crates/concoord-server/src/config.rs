@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_auth::Credentials;
-use concoord_core::durable::Snapshot;
-use concoord_core::objects;
+use concoord_core::builtin;
+use concoord_core::format::durable::Snapshot;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits;
 use concoord_protocol::message::SnapshotMetadata;
@@ -99,7 +99,7 @@ impl ObjectSpec {
     pub fn of(classes: &[String], worker: impl FnOnce(Vec<String>) -> WorkerSpec) -> Self {
         let class = classes.first().expect("a cluster needs a first object").clone();
         let hosted: Vec<String> =
-            classes.iter().filter(|class| objects::built_in(class).is_none()).cloned().collect();
+            classes.iter().filter(|class| builtin::built_in(class).is_none()).cloned().collect();
         Self { class, worker: worker(hosted), witness: false }
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_auth::KeyFileError;
-use concoord_core::durable::Recovered;
+use concoord_core::format::durable::Recovered;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::durable::Snapshot;
-use concoord_core::objects;
+use concoord_core::builtin;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Hosting;
 use concoord_protocol::code::Code;
 use concoord_protocol::interface::Interface;
@@ -42,7 +42,7 @@ pub(crate) async fn load(
     has_cluster: bool,
     inbox: &Inbox,
 ) -> Result<(Hosting, Option<Worker>), LoadError> {
-    let hosting = match objects::built_in(&object.class) {
+    let hosting = match builtin::built_in(&object.class) {
         Some(built_in) if !object.witness => Hosting::native(built_in),
         _ => {
             Hosting::without_code(Interface { class: object.class.clone(), ..Interface::default() })

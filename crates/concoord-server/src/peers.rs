@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord_core::durable::Snapshot;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Contact, Event};
 use concoord_protocol::address::Address;

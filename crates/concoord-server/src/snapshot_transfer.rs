@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{io, iter};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::durable::Snapshot;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::peer::{PeerMessage, Received, Transfer};
 use concoord_core::replica::Event;
 use concoord_protocol::address::Address;

@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use concoord_core::durable::{Persist, Recovered, Snapshot};
+use concoord_core::format::durable::{Persist, Recovered, Snapshot};
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

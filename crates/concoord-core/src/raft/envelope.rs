@@ -11,9 +11,9 @@ use raft_rs::eraftpb::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::durable::{Record, RecordKind, Snapshot};
-use crate::entry::EntryText;
 use crate::error::ReplayError;
+use crate::format::durable::{Record, RecordKind, Snapshot};
+use crate::format::entry::EntryText;
 
 /// A message of the consensus library in our own encoding. So its protobuf parser never processes
 /// data from the network.

@@ -49,8 +49,8 @@ use raft_rs::eraftpb::{ConfState, Entry, HardState};
 use super::envelope::{change_of, entry_of};
 use super::memory::MemoryLog;
 use super::{Committed, Envelope};
-use crate::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use crate::error::ReplayError;
+use crate::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 
 /// The data that is on its way to the disk, and the messages that wait for it.
 #[derive(Default)]

@@ -26,7 +26,7 @@ use raft_rs::SnapshotStatus;
 use raft_rs::eraftpb::{ConfState, Snapshot as Metadata};
 
 use super::Consensus;
-use crate::durable::Snapshot;
+use crate::format::durable::Snapshot;
 
 /// The peers that a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

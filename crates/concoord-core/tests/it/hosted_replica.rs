@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
-use concoord_core::entry::Command;
+use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::entry::Command;
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica, WorkerAction};
 use concoord_protocol::address::Address;

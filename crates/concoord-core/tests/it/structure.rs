@@ -5,40 +5,38 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of the core. Each one imports only from those before it.
-const LAYERS: [&str; 29] = [
-    "limits",
-    "address",
-    "version",
+const LAYERS: &[&str] = &[
     "error",
-    "value",
-    "call",
     "object",
-    "objects",
-    "session",
-    "view",
-    "fingerprint",
-    "code",
-    "entry",
-    "durable",
-    "wal",
+    "builtin",
+    "format::entry",
+    "format::durable",
+    "format::wal",
+    "format::snapshot_file",
+    "format",
     "raft",
-    "snapshot",
-    "protocol",
-    "events",
-    "state_machine",
-    "readiness",
-    "base",
-    "witness",
-    "requests",
-    "membership",
-    "snapshots",
-    "health",
-    "upgrades",
+    "peer",
+    "machine",
+    "replica::events",
+    "replica::readiness",
+    "replica::base",
+    "replica::witness",
+    "replica::requests",
+    "replica::membership",
+    "replica::snapshots",
+    "replica::health",
+    "replica::upgrades",
     "replica",
 ];
 
 /// The components of a replica, which see only [`LAYERS`] up to `witness`, and never each other.
-const COMPONENTS: [&str; 5] = ["requests", "membership", "snapshots", "health", "upgrades"];
+const COMPONENTS: [&str; 5] = [
+    "replica::requests",
+    "replica::membership",
+    "replica::snapshots",
+    "replica::health",
+    "replica::upgrades",
+];
 
 /// Returns the path of each source file below `src`, and its code without comments and tests.
 fn sources() -> Vec<(PathBuf, String)> {
@@ -65,17 +63,25 @@ fn sources() -> Vec<(PathBuf, String)> {
     sources
 }
 
-/// Returns the module at the root of the crate that the file belongs to.
-fn module(path: &Path) -> String {
-    let first = path.components().next().unwrap().as_os_str().to_str().unwrap();
-    first.trim_end_matches(".rs").to_owned()
+/// Returns the layer that the file belongs to.
+fn module(path: &Path) -> &'static str {
+    layer_of(&path.with_extension("").to_str().unwrap().replace('/', "::"))
+}
+
+/// Returns the innermost layer in a path such as `replica::base::Phase`.
+fn layer_of(path: &str) -> &'static str {
+    let is_word = |character: char| character.is_alphanumeric() || character == '_';
+    let contains =
+        |layer: &&str| path.strip_prefix(layer).is_some_and(|rest| !rest.starts_with(is_word));
+    let layer = LAYERS.iter().copied().find(contains);
+    layer.unwrap_or_else(|| panic!("add the module of {path:.40} to LAYERS"))
 }
 
 /// Returns the fields of the struct that has the name of this module.
 fn fields(module: &str) -> Vec<String> {
-    let file = Path::new(module).with_extension("rs");
+    let file = Path::new(&module.replace("::", "/")).with_extension("rs");
     let (_, code) = sources().into_iter().find(|(path, _)| *path == file).unwrap();
-    let start = format!("struct {module} {{");
+    let start = format!("struct {} {{", module.rsplit("::").next().unwrap());
     let mut lines = code.lines();
     lines.find(|line| line.to_lowercase().ends_with(&start)).expect("the struct exists");
     let body = lines.take_while(|line| *line != "}");
@@ -83,8 +89,7 @@ fn fields(module: &str) -> Vec<String> {
 }
 
 fn layer(module: &str) -> usize {
-    let layer = LAYERS.iter().position(|layer| *layer == module);
-    layer.unwrap_or_else(|| panic!("add the module {module} to LAYERS"))
+    LAYERS.iter().position(|layer| *layer == module).unwrap()
 }
 
 #[test]
@@ -92,12 +97,11 @@ fn modules_import_only_from_lower_ones() {
     for (path, code) in sources() {
         let user = module(&path);
         for import in code.split("crate::").skip(1) {
-            let is_word = |character: char| character.is_alphanumeric() || character == '_';
-            let used = import.split(|character| !is_word(character)).next().unwrap();
+            let used = layer_of(import);
             let is_sibling =
-                COMPONENTS.contains(&user.as_str()) && COMPONENTS.contains(&used) && user != used;
+                COMPONENTS.contains(&user) && COMPONENTS.contains(&used) && user != used;
             assert!(
-                user == used || layer(used) < layer(&user) && !is_sibling,
+                user == used || layer(used) < layer(user) && !is_sibling,
                 "{} must not use crate::{used}",
                 path.display()
             );

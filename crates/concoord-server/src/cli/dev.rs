@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use concoord::{Interface, Method};
 use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
-use concoord_core::objects::counter;
+use concoord_core::builtin::counter;
 use concoord_gateway::{FaultInjection, GatewayConfig};
 use tokio::net::TcpListener;
 use tokio::process::Command;

@@ -13,7 +13,7 @@ use clap::builder::RangedI64ValueParser;
 use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
-use concoord_core::objects;
+use concoord_core::builtin;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_protocol::address::Address;
 use concoord_route53::Route53Spec;
@@ -291,7 +291,7 @@ fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
 
 /// Fails if the class is a mistyped built-in one, and names that one.
 pub(super) fn check_spelling(class: &str) -> Result<(), Failure> {
-    if !class.starts_with("concoord.object.") || objects::built_in(class).is_some() {
+    if !class.starts_with("concoord.object.") || builtin::built_in(class).is_some() {
         return Ok(());
     }
     let name = |class: &str| class.rsplit('.').next().unwrap_or_default().to_lowercase();
@@ -512,7 +512,7 @@ fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure>
 fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
     let default = [python::choose(None, installed.as_deref())];
     let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
-    let hosted = options.objectname.iter().filter(|class| objects::built_in(class).is_none());
+    let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
     ObjectSpec { class, worker, witness: options.witness }

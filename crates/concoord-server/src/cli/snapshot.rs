@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_auth::{KeyStore, Signature, Signed};
-use concoord_core::durable::{Snapshot, SnapshotSummary};
-use concoord_core::snapshot::{self, SnapshotError, Writer};
+use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_core::format::snapshot_file::{self, SnapshotError, Writer};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -211,7 +211,7 @@ fn read(file: &Path, key_file: &Path) -> Result<(Contents, Option<String>), Fail
     let signed_by = signature.as_ref().zip(keys.as_ref());
     let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
     let mut signed = Signed::new(signer, reader);
-    let backup = snapshot::read(&mut signed, bytes).map_err(|error| {
+    let backup = snapshot_file::read(&mut signed, bytes).map_err(|error| {
         let flaw = match error {
             SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 format!("it is incomplete: it ends at byte {bytes}")

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use concoord_core::wal;
+use concoord_core::format::wal;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use concoord_core::wal::BLOCK;
+use concoord_core::format::wal::BLOCK;
 use concoord_os::{open_direct, preallocate};
 use rustix::io::Errno;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use concoord_core::durable::{Persist, Record, Snapshot};
-use concoord_core::wal::{Next, WalWriter};
+use concoord_core::format::durable::{Persist, Record, Snapshot};
+use concoord_core::format::wal::{Next, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 

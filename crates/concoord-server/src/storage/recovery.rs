@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 
-use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
-use concoord_core::snapshot::{self, SnapshotError};
-use concoord_core::wal::{self, Log, Scan, ScanError, WalWriter};
+use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::snapshot_file::{self, SnapshotError};
+use concoord_core::format::wal::{self, Log, Scan, ScanError, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 
 use super::StorageError;
@@ -140,7 +140,7 @@ fn read_snapshot(
 fn read_one(folder: &DataFolder, index: u64) -> Result<Snapshot, SnapshotError> {
     let file = File::open(folder.snapshot(index))?;
     let bytes = file.metadata()?.len();
-    let (_, snapshot) = snapshot::read(&mut BufReader::new(file), bytes)?;
+    let (_, snapshot) = snapshot_file::read(&mut BufReader::new(file), bytes)?;
     if snapshot.index != index {
         return Err(io::Error::other("its index differs from that in its name").into());
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 
-use concoord_core::durable::Snapshot;
-use concoord_core::snapshot;
+use concoord_core::format::durable::Snapshot;
+use concoord_core::format::snapshot_file;
 use concoord_protocol::message::SnapshotMetadata;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -111,7 +111,7 @@ impl SnapshotWriter {
         write_whole(&self.folder.snapshot(snapshot.index), Kind::Snapshot, |file| {
             let mut to =
                 BufWriter::new(SyncedRegularly { file, stopping: &self.stopping, unsynced: 0 });
-            snapshot::write(&metadata, snapshot, &mut to)?;
+            snapshot_file::write(&metadata, snapshot, &mut to)?;
             to.flush()
         })
     }

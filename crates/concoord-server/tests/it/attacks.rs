@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use concoord::proxy::Counter;
 use concoord_auth::tls::server_config;
 use concoord_auth::{Channel, ClusterKey, Identity, KeyRing, Token};
-use concoord_core::objects::{lock, map};
+use concoord_core::builtin::{lock, map};
 use concoord_core::peer::PeerMessage;
 use concoord_protocol::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionPassword};
 use concoord_protocol::fingerprint::Fingerprint;

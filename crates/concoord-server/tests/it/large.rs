@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client as Caller;
 use concoord::{Arguments, CallOptions, ObjectName, Options, Value};
-use concoord_core::objects::map;
+use concoord_core::builtin::map;
 use concoord_protocol::call::{Call, Outcome};
 use concoord_protocol::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
 use concoord_protocol::message::{Answer, Request};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use concoord_core::objects::counter;
+use concoord_core::builtin::counter;
 use concoord_server::{ObjectSpec, ReplicaConfig, RunError, run, runtime};
 use concoord_test::SOON;
 use tokio::sync::oneshot;

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::durable::{Record, RecordKind, Recovered, Snapshot};
-use concoord_core::objects::counter::Counter;
+use concoord_core::builtin::counter::Counter;
+use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::call::{Call, ConnectionId, SessionId};

@@ -1,8 +1,8 @@
 //! A damaged log of several segments: a reader finds the written records, or refuses the log.
 
 use bytes::Bytes;
-use concoord_core::durable::{Record, RecordKind};
-use concoord_core::wal::{BLOCK, Log, Position, Scan, ScanError, WalWriter};
+use concoord_core::format::durable::{Record, RecordKind};
+use concoord_core::format::wal::{BLOCK, Log, Position, Scan, ScanError, WalWriter};
 
 use super::input::Input;
 use super::wal_record::{FOLDER, record};

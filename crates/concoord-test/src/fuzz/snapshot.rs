@@ -1,8 +1,8 @@
 //! Snapshot files, damaged or from an untrusted source.
 
 use bytes::Bytes;
-use concoord_core::durable::Snapshot;
-use concoord_core::snapshot::{read, read_metadata, write};
+use concoord_core::format::durable::Snapshot;
+use concoord_core::format::snapshot_file::{read, read_metadata, write};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::view::ClusterId;
 

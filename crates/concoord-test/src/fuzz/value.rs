@@ -1,7 +1,7 @@
 //! Values and arguments, from untrusted clients.
 
+use concoord_core::builtin;
 use concoord_core::object::{Context, Step};
-use concoord_core::objects;
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::value::{Arguments, Value};
 
@@ -26,7 +26,7 @@ pub fn run(bytes: &[u8]) {
 /// Calls each method of each class, on the object that the earlier calls have changed.
 fn call(arguments: &Arguments) {
     for class in concoord_protocol::builtin::class_names() {
-        let mut object = objects::built_in(class).expect("it is one of ours");
+        let mut object = builtin::built_in(class).expect("it is one of ours");
         for (number, method) in (1..).zip(&object.interface().methods) {
             let id = CallId { session: SessionId(1), sequence: number };
             let step = Step {
@@ -45,7 +45,7 @@ fn call(arguments: &Arguments) {
                 assert!(effects.is_empty(), "and leads to nothing");
             }
         }
-        let mut other = objects::built_in(class).expect("as before");
+        let mut other = builtin::built_in(class).expect("as before");
         other.restore(&object.snapshot()).expect("it is its own");
         assert_eq!(other.snapshot(), object.snapshot());
     }

@@ -1,8 +1,8 @@
 //! Records of the log, and batches of them.
 
 use bytes::{BufMut, Bytes};
-use concoord_core::durable::{Record, RecordKind};
-use concoord_core::wal::{BLOCK, Folder, Log, Position, Scan, ScanError, WalWriter};
+use concoord_core::format::durable::{Record, RecordKind};
+use concoord_core::format::wal::{BLOCK, Folder, Log, Position, Scan, ScanError, WalWriter};
 use concoord_protocol::view::ReplicaId;
 
 use super::input::Input;

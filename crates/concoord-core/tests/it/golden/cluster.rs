@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use concoord_core::durable::Snapshot;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use concoord_core::durable::{Persist, Record, Recovered, Snapshot};
+use concoord_core::format::durable::{Persist, Record, Recovered, Snapshot};
 use concoord_core::replica::Event;
 
 use super::cluster::{Cluster, Step};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_core::durable::Snapshot;
-use concoord_core::objects::lock;
+use concoord_core::builtin::lock;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
 use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request, UPGRADE};

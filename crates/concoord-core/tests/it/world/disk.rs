@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::snapshot_file;
+use concoord_core::format::wal::{BLOCK, Folder, Log, Scan, WalWriter};
 use concoord_core::replica::Event;
-use concoord_core::snapshot;
-use concoord_core::wal::{BLOCK, Folder, Log, Scan, WalWriter};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::view::ReplicaId;
@@ -363,12 +363,12 @@ fn write(snapshot: &Snapshot) -> Bytes {
     let class = "test.List".into();
     let metadata = SnapshotMetadata { class, cluster: None, recovery_epoch: 0, written_ms: 0 };
     let mut bytes = Vec::new();
-    snapshot::write(&metadata, snapshot, &mut bytes).unwrap();
+    snapshot_file::write(&metadata, snapshot, &mut bytes).unwrap();
     bytes.into()
 }
 
 fn read(bytes: &[u8]) -> Snapshot {
-    let (_, snapshot) = snapshot::read(&mut &*bytes, bytes.len() as u64).unwrap();
+    let (_, snapshot) = snapshot_file::read(&mut &*bytes, bytes.len() as u64).unwrap();
     snapshot
 }
 

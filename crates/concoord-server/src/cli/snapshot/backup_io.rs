@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use concoord_auth::Signature;
-use concoord_core::snapshot;
+use concoord_core::format::snapshot_file;
 use concoord_os::{Destination, folder_of};
 use tempfile::NamedTempFile;
 
@@ -85,10 +85,10 @@ pub(super) fn open_input(path: &Path) -> io::Result<Box<dyn BackupInput>> {
 
 /// Reads a stream, but no more than the backup that it announces. The caller finds its flaws.
 fn receive(stream: File) -> io::Result<Box<dyn BackupInput>> {
-    let mut stream = refuse_terminal(stream)?.take(snapshot::HEADER_BYTES_MAX as u64);
+    let mut stream = refuse_terminal(stream)?.take(snapshot_file::HEADER_BYTES_MAX as u64);
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
-    if let Ok(size) = snapshot::read_size(&mut bytes.as_slice()) {
+    if let Ok(size) = snapshot_file::read_size(&mut bytes.as_slice()) {
         // One more byte shows whether the stream is too long.
         let limit = size.saturating_add(Signature::BYTES + 1);
         stream.set_limit(limit.saturating_sub(bytes.len() as u64));

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concoord_core::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_protocol::limits::SEGMENT_BYTES;
 use concoord_test::{Need, lacks};
 use tempfile::TempDir;

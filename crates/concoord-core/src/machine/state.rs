@@ -1,0 +1,214 @@
+//! The state that a snapshot contains besides the objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::view::{Cause, View};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::directory::{Directory, ObjectId};
+use super::idempotency::IdempotencyKeys;
+use super::pending_upgrade::PendingUpgrade;
+use super::waits::{Since, Waits};
+use super::watches::Watches;
+use crate::error::RestoreError;
+use crate::format::durable::{Snapshot, SnapshotSummary};
+use crate::machine::session::{CallStatus, Sessions};
+
+/// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
+const SKIPPED_MAX: usize = 64;
+
+/// Step numbers for each millisecond: more than a cluster can use. See [`State::skip_lost_steps`].
+const STEPS_PER_MS: u64 = 1000;
+
+/// Later times, from the year 2219 on, count as this one. So fencing tokens stay below 2^53, which
+/// all JSON parsers read exactly, also if a clock is wrong.
+const SKIP_MS_MAX: u64 = (7 << 50) / STEPS_PER_MS;
+
+/// The state of the state machine, without the objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct State {
+    /// The first field: see [`Snapshot::version`].
+    pub(crate) view: View,
+    pub(crate) sessions: Sessions,
+    /// The time of the last entry, milliseconds since 1970.
+    pub(crate) time_ms: u64,
+    /// The log time of the last entry.
+    pub(crate) clock_ms: u64,
+    /// The number of the last step.
+    pub(super) step: u64,
+    /// Number of calls that have ended.
+    pub(crate) calls: u64,
+    /// A digest of the outcomes of all calls of built-in objects.
+    outcomes: u64,
+    /// The sum of the hashes of all answers of hosted objects. A sum does not depend on the order:
+    /// a skipped call ends before earlier calls that a slow worker has not finished.
+    pub(crate) answers: u64,
+    /// The last entry that had a checkpoint.
+    pub(crate) last_checkpoint: u64,
+    /// Skipped steps of the worker that no client requested.
+    skipped: BTreeSet<u64>,
+    pub(super) directory: Directory,
+    pub(super) waits: Waits,
+    pub(super) watches: Watches,
+    /// See [`Config::session_secret`](crate::replica::events::Config::session_secret).
+    pub(crate) session_secret: [u8; 32],
+    /// For each revoked client name: the time up to which its tokens are invalid, in milliseconds
+    /// since 1970.
+    pub(crate) revocations: BTreeMap<String, u64>,
+    pub(super) code: Arc<Code>,
+    pub(crate) upgrade: Option<PendingUpgrade>,
+    pub(super) idempotency_keys: IdempotencyKeys,
+}
+
+impl Snapshot {
+    /// Summarizes the state for operators.
+    ///
+    /// # Errors
+    /// If this version can't decode the state.
+    pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
+        Versions::SUPPORTED.check(self.version())?;
+        State::decode(&self.state).map(|(state, _)| state.summary())
+    }
+
+    /// Replaces the code in a backup. Returns the migration that the caller must apply to
+    /// [`Snapshot::object`].
+    ///
+    /// # Errors
+    /// If this version can't decode the state.
+    pub fn replace_code(&mut self, code: Arc<Code>) -> Result<Migration, RestoreError> {
+        let (mut state, built_ins) = State::decode(&self.state)?;
+        state.code = Arc::clone(&code);
+        self.state = state.encode(&built_ins);
+        Ok(state.migration_to(code, Duration::MAX))
+    }
+}
+
+/// A copy of the state, with the encoded built-in objects.
+pub(crate) struct CapturedState {
+    pub(crate) state: State,
+    pub(super) built_ins: Vec<(ObjectId, Bytes)>,
+}
+
+impl CapturedState {
+    pub(crate) fn encode(&self) -> Bytes {
+        self.state.encode(&self.built_ins)
+    }
+}
+
+impl State {
+    pub(super) fn new(view: View, code: Arc<Code>) -> Self {
+        Self { view, code, ..Self::default() }
+    }
+
+    /// Returns the migration to that code at the last step.
+    pub(super) const fn migration_to(&self, code: Arc<Code>, timeout: Duration) -> Migration {
+        Migration {
+            id: UpgradeId(self.step),
+            time_ms: self.time_ms,
+            clock_ms: self.clock_ms,
+            code,
+            timeout,
+        }
+    }
+
+    /// Decodes the state and the built-in objects. The objects share the memory of `encoded`.
+    pub(crate) fn decode(encoded: &Bytes) -> Result<(Self, Vec<(ObjectId, Bytes)>), RestoreError> {
+        let (state, objects): (Self, Vec<(ObjectId, &[u8])>) =
+            postcard::from_bytes(encoded).map_err(RestoreError::InvalidState)?;
+        let objects = objects.into_iter().map(|(id, object)| (id, encoded.slice_ref(object)));
+        Ok((state, objects.collect()))
+    }
+
+    pub(crate) fn summary(self) -> SnapshotSummary {
+        let Self { view, sessions, time_ms, calls, code, .. } = self;
+        SnapshotSummary { view, sessions: sessions.len(), calls, time_ms, code }
+    }
+
+    fn encode(&self, built_ins: &[(ObjectId, Bytes)]) -> Bytes {
+        // Objects may take gigabytes, so allocate the memory once.
+        let objects = built_ins.iter().map(|(_, object)| object.len() + 16).sum();
+        let state = postcard::to_extend(&(self, built_ins), Vec::with_capacity(objects));
+        state.expect("encoding into memory can't fail").into()
+    }
+
+    /// Continues with step numbers, and so with fencing tokens, that the cluster can't have reached
+    /// before that time. This state may lack steps whose tokens clients have received.
+    pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
+        self.step = self.step.max(time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS);
+    }
+
+    /// Skips the steps that an operator may have given up, by forcing a replica to continue alone.
+    /// Call it only after all entries of earlier terms: these must issue the same tokens as at the
+    /// former leader.
+    pub(crate) fn skip_steps_lost_by_force(&mut self) {
+        if self.view.fork.cause == Cause::Forced && self.view.version >= Version::V2 {
+            self.skip_lost_steps(self.view.fork.since_ms);
+        }
+    }
+
+    /// Returns the time of the last step.
+    pub(super) const fn now(&self) -> Since {
+        Since { step: self.step, time_ms: self.time_ms }
+    }
+
+    /// Counts a call that was not parked, and stores its reply.
+    pub(super) fn record_reply(&mut self, call: CallId, outcome: &Outcome) {
+        self.calls += 1;
+        self.sessions.store_outcome(call.session, call.sequence, outcome);
+        self.idempotency_keys.store_outcome(call, outcome);
+    }
+
+    /// Counts a parked call, and stores its reply.
+    pub(super) fn record_parked_reply(&mut self, call: CallId, outcome: &Outcome) {
+        // The client may have received the reply already, from a replica with a faster worker.
+        self.calls += 1;
+        self.sessions.store_parked_outcome(call.session, call.sequence, outcome);
+        self.idempotency_keys.store_outcome(call, outcome);
+    }
+
+    /// Adds the outcome of a call of a built-in object to the digest. `answers` covers the hosted
+    /// objects.
+    pub(super) fn digest_outcome(&mut self, call: CallId, outcome: &Outcome) {
+        let (kind, bytes): (u64, &[u8]) = match outcome {
+            Outcome::Returned(bytes) => (1, bytes),
+            Outcome::Raised(bytes) => (2, bytes),
+            Outcome::Refused(_) => (3, &[]),
+        };
+        let seed = call.session.0.rotate_left(32) ^ call.sequence.rotate_left(2) ^ kind;
+        self.outcomes = self.outcomes.wrapping_add(xxh3_64_with_seed(bytes, seed));
+    }
+
+    /// Records that the worker skips a step.
+    pub(super) fn skipped(&mut self, step: u64) {
+        self.skipped.insert(step);
+        if self.skipped.len() > SKIPPED_MAX {
+            self.skipped.pop_first();
+        }
+    }
+
+    /// Returns how a step ended that the worker does not execute now.
+    pub(super) fn step_status(&self, step: u64) -> CallStatus {
+        if self.skipped.contains(&step) {
+            CallStatus::Skipped
+        } else if step <= self.step {
+            CallStatus::Ran
+        } else {
+            CallStatus::Unknown
+        }
+    }
+
+    /// Returns a digest of the state. `objects` is the digest of the built-in objects.
+    pub(super) fn digest(&self, objects: u64) -> u64 {
+        let sessions = [self.sessions.opened(), self.sessions.len() as u64, self.step];
+        let sessions = xxh3_64_with_seed(sessions.map(u64::to_le_bytes).as_flattened(), objects);
+        let answers = [self.outcomes, self.answers];
+        xxh3_64_with_seed(answers.map(u64::to_le_bytes).as_flattened(), sessions)
+    }
+}

@@ -1,0 +1,215 @@
+//! The clocks of a replica.
+//!
+//! 1. **Local time** is monotonic. All timeouts of the replica itself use it.
+//! 2. **Wall clock time** is milliseconds since 1970. Objects see it as the time of an entry.
+//! 3. **Log time** drives the timers and timeouts of objects. Only a leader advances it, by the
+//!    local time that passes, and each entry carries it to the other replicas. So it stands still
+//!    while there is no leader, and a client does not lose a lock to an election.
+//!
+//! A leader continues log time where its state machine is. An entry must therefore bring it to the
+//! other replicas from time to time while a timer is set; otherwise a new leader would start far
+//! behind, and the timer would fire late.
+
+use std::time::Duration;
+
+use crate::format::entry::Times;
+
+/// How much log time a change of leaders may lose, milliseconds.
+const LOST_MAX_MS: u64 = 10_000;
+
+/// How long the log may take to fire a timer before the leader proposes the entry again.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Clock {
+    now: Duration,
+    wall_ms: u64,
+    ticks: u64,
+    /// When the first turn was.
+    started: Option<Duration>,
+    leading: Leading,
+    /// The log time for which an entry was last proposed, and when that was.
+    woken: Option<(u64, Duration)>,
+}
+
+/// The clock of a leader.
+#[derive(Default)]
+struct Leading {
+    term: u64,
+    /// A log time, and the local time that it corresponds to.
+    start_ms: u64,
+    since: Duration,
+}
+
+impl Leading {
+    fn log_time(&self, now: Duration) -> u64 {
+        self.start_ms.saturating_add(millis(now - self.since))
+    }
+}
+
+impl Clock {
+    /// Sets local and wall clock time. Returns whether the process was paused since the last turn,
+    /// for longer than `pause`: then no timeout that has passed meanwhile counts.
+    pub(crate) fn advance(&mut self, now: Duration, wall_ms: u64, pause: Duration) -> bool {
+        let passed = now.saturating_sub(self.now);
+        let was_paused = passed > pause;
+        if was_paused {
+            // Log time stands still during the pause.
+            self.leading.since += passed;
+        }
+        self.now += passed;
+        self.wall_ms = wall_ms;
+        self.started.get_or_insert(now);
+        was_paused
+    }
+
+    pub(crate) const fn tick(&mut self) {
+        self.ticks += 1;
+    }
+
+    /// Returns the local time of the last turn. Events are handled with this time.
+    pub(crate) const fn now(&self) -> Duration {
+        self.now
+    }
+
+    pub(crate) const fn wall_ms(&self) -> u64 {
+        self.wall_ms
+    }
+
+    pub(crate) const fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
+    /// Whether the tick count is a multiple of `ticks`.
+    pub(crate) const fn is_every(&self, ticks: u64) -> bool {
+        self.ticks.is_multiple_of(ticks)
+    }
+
+    /// When the replica started; `None` before its first turn.
+    pub(crate) const fn started(&self) -> Option<Duration> {
+        self.started
+    }
+
+    /// How long the replica has run, milliseconds.
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.started.map_or(0, |started| millis(self.now - started))
+    }
+
+    /// The times of an entry that this leader proposes now. `applied` are those of the last entry
+    /// that it has applied.
+    pub(crate) fn entry_times(&mut self, term: u64, applied: Times) -> Times {
+        // A new leader continues from the log time of its predecessor, whose last entries it may
+        // apply only after its own first proposals.
+        if self.leading.term != term || self.leading.log_time(self.now) < applied.clock_ms {
+            self.leading = Leading { term, start_ms: applied.clock_ms, since: self.now };
+        }
+        Times {
+            time_ms: applied.time_ms.max(self.wall_ms),
+            clock_ms: self.leading.log_time(self.now),
+        }
+    }
+
+    /// Moves the log time of a leader forward at once.
+    pub(crate) fn advance_log_time(&mut self, time: Duration) {
+        self.leading.start_ms = self.leading.start_ms.saturating_add(millis(time));
+    }
+
+    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has.
+    pub(crate) fn local_time_of(&self, log_ms: u64) -> Option<Duration> {
+        let remaining_ms = log_ms.saturating_sub(self.leading.log_time(self.now));
+        (remaining_ms > 0).then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
+    }
+
+    /// Whether this leader must propose an entry that brings log time to the objects. `timer` is
+    /// when the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied
+    /// entry and of one that is proposed now.
+    pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
+        // While a timer is set, also propose an entry every `LOST_MAX_MS`.
+        let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);
+        let Some(timer) = timer.map(|at| at.min(latest_ms)).filter(|at| *at <= entry_ms) else {
+            return false;
+        };
+        let is_proposed =
+            self.woken.is_some_and(|(at, since)| at == timer && since + WAKE_TIMEOUT > self.now);
+        if !is_proposed {
+            self.woken = Some((timer, self.now));
+        }
+        !is_proposed
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAUSE: Duration = Duration::from_secs(1);
+
+    fn clock_at(ms: u64) -> Clock {
+        let mut clock = Clock::default();
+        clock.advance(Duration::from_millis(ms), 5_000, PAUSE);
+        clock
+    }
+
+    fn log_time(clock: &mut Clock, term: u64, applied_ms: u64) -> u64 {
+        clock.entry_times(term, Times { time_ms: 0, clock_ms: applied_ms }).clock_ms
+    }
+
+    #[test]
+    fn log_time_advances_only_while_this_replica_leads_and_runs() {
+        let mut clock = clock_at(100);
+        assert_eq!(log_time(&mut clock, 1, 40), 40);
+        clock.advance(Duration::from_millis(300), 5_000, PAUSE);
+        assert_eq!(log_time(&mut clock, 1, 40), 240);
+        assert!(clock.advance(Duration::from_secs(9), 5_000, PAUSE), "the process was paused");
+        assert_eq!(log_time(&mut clock, 1, 40), 240);
+        // Another replica led meanwhile.
+        assert_eq!(log_time(&mut clock, 3, 1_000), 1_000);
+    }
+
+    #[test]
+    fn skipped_time_brings_timers_closer() {
+        let mut clock = clock_at(100);
+        assert_eq!(log_time(&mut clock, 1, 40), 40);
+        assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(1_100)));
+        clock.advance_log_time(Duration::from_millis(990));
+        assert_eq!(log_time(&mut clock, 1, 40), 1_030);
+        assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(110)));
+        assert_eq!(clock.local_time_of(1_030), None, "this timer is due");
+    }
+
+    #[test]
+    fn local_time_never_decreases() {
+        let mut clock = clock_at(100);
+        assert!(!clock.advance(Duration::from_millis(50), 4_000, PAUSE));
+        assert_eq!((clock.now(), clock.wall_ms()), (Duration::from_millis(100), 4_000));
+    }
+
+    #[test]
+    fn a_timer_is_brought_by_one_entry_until_that_is_late() {
+        let mut clock = clock_at(0);
+        assert!(!clock.must_wake(None, 0, 900));
+        assert!(!clock.must_wake(Some(1_000), 0, 900));
+        assert!(clock.must_wake(Some(1_000), 0, 1_000));
+        assert!(!clock.must_wake(Some(1_000), 0, 1_001), "an entry is under way");
+        clock.advance(WAKE_TIMEOUT, 0, PAUSE);
+        assert!(clock.must_wake(Some(1_000), 0, 1_002), "that entry was lost");
+        // Log time is replicated also long before the timer fires.
+        assert!(clock.must_wake(Some(90_000), 0, LOST_MAX_MS));
+    }
+
+    #[test]
+    fn entry_that_only_brings_log_time_does_not_delay_the_timer() {
+        let (mut clock, timer_ms) = (clock_at(0), LOST_MAX_MS + 150);
+        assert!(clock.must_wake(Some(timer_ms), 0, LOST_MAX_MS));
+        assert!(clock.must_wake(Some(timer_ms), LOST_MAX_MS, timer_ms));
+    }
+
+    #[test]
+    fn greatest_log_time_does_not_overflow() {
+        assert!(clock_at(0).must_wake(Some(1), u64::MAX, u64::MAX));
+    }
+}

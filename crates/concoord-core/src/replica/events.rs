@@ -1,0 +1,268 @@
+//! Events, actions and configuration: the interface between a replica and the server.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use concoord_protocol::address::Address;
+use concoord_protocol::call::{ConnectionId, Origin};
+use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{Answer, HostedCall, Purpose, Request, StepProgress, Welcome};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
+
+use crate::error::FatalError;
+use crate::format::durable::{Persist, Snapshot};
+use crate::peer::PeerMessage;
+
+/// The configuration of a replica.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This replica. Its id is new in each process, except for a durable replica.
+    pub member: Member,
+    /// Addresses of an existing cluster to join. If there are any, the replica never creates one.
+    pub bootstrap: Vec<Address>,
+    /// The sorted addresses of the replicas that found a cluster together, including this one. If
+    /// both lists are empty, the replica creates a cluster alone.
+    pub founders: Vec<Address>,
+    /// The backup that a new cluster starts from, if any.
+    pub restore: Option<Snapshot>,
+    /// The seed of all random numbers of this replica.
+    pub seed: u64,
+    /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
+    /// and all replicas derive [session passwords](concoord_protocol::call::SessionPassword) from them.
+    pub session_secret: [u8; 32],
+    /// The interval of [`Event::Tick`].
+    pub tick: Duration,
+    /// Silence of the leader after which an election may start. A leader steps down if it has no
+    /// contact with a quorum for this time.
+    pub election_timeout: Duration,
+    /// The interval of heartbeats.
+    pub heartbeat: Duration,
+    /// Silence of a client after which its session expires.
+    pub session_timeout: Duration,
+    /// Silence of a member after which it is removed, if the others have a quorum.
+    pub dead_timeout: Duration,
+    /// Whether `dead_timeout` also applies to durable members.
+    pub removes_durable: bool,
+    /// Bytes of log after which a durable replica saves a new snapshot.
+    pub snapshot_bytes: usize,
+    /// How long the disk may take for a write. Beyond it a leader transfers leadership to a replica
+    /// with a faster disk.
+    pub disk_timeout: Duration,
+    /// How long the worker may lag. Beyond it a leader transfers leadership to a replica with a
+    /// faster worker. The time includes all attempts to find a call that crashes the worker.
+    pub worker_timeout: Duration,
+    /// Whether refused connections prove that a member is dead.
+    pub refused_is_dead: bool,
+    /// How long a first replica waits for greetings of a cluster that it belonged to, before it
+    /// starts a new one.
+    pub greeting: Duration,
+}
+
+/// Input of a replica.
+#[derive(Debug)]
+pub enum Event {
+    /// A tick has passed.
+    Tick,
+    /// A test has moved the clocks of all replicas forward by this time. Log time follows.
+    ClockAdvanced(Duration),
+    /// A client has connected, from this host and program.
+    Connected(ConnectionId, Origin),
+    /// A request of a client.
+    Request(ConnectionId, Request),
+    /// The connection of a client has closed.
+    Disconnected(ConnectionId),
+    /// A large request of a client is still being received, so the client is active.
+    Receiving(ConnectionId),
+    /// The connection has taken everything that was sent before [`Action::Drain`].
+    Drained(ConnectionId),
+    /// A message of a peer.
+    Message(ReplicaId, PeerMessage),
+    /// The stream to that peer is open. Messages arrive in order from now on.
+    PeerReached(ReplicaId),
+    /// A stream to or from that peer broke. This proves nothing.
+    PeerLost(ReplicaId),
+    /// The kernel reports the end of a process that [`Action::Watch`] named. This proves its death.
+    PeerDead(ReplicaId, Process),
+    /// No connection to this address was possible. The flag is true if the host refused it, since
+    /// nothing listens there.
+    Unreached(Address, bool),
+    /// The transfer of a snapshot to that peer has ended. The flag is true if it was successful.
+    SnapshotSent(ReplicaId, bool),
+    /// A replica at this address has answered our hello for [`Purpose::Stream`] or
+    /// [`Purpose::Greet`].
+    Welcomed(Address, Welcome),
+    /// The bootstrap names of this replica were resolved to these addresses.
+    Found(Vec<Address>),
+    /// The worker has finished these calls. The number is the log time at which its next timer
+    /// fires.
+    Done(Vec<StepProgress>, Option<u64>),
+    /// No worker can be started in place of a crashed one, with the reason; `Ok` once one runs
+    /// again.
+    WorkerAvailable(Result<(), ExternalError>),
+    /// The call with this number has crashed the worker twice, or did not return in time twice.
+    CallCrashed(u64),
+    /// The snapshot of the hosted objects that was requested with this number, or the reason why
+    /// there is none.
+    Snapshot(u64, Result<Bytes, ExternalError>),
+    /// The hosted objects contain sets. So a snapshot is useful only at a
+    /// [checkpoint](crate::format::entry::Command::Checkpoint). The number is that of the requested snapshot,
+    /// if there was a request.
+    SetsFound(u64),
+    /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
+    Restored(Result<(), ExternalError>),
+    /// The migration for this upgrade has succeeded, or failed.
+    Prepared(UpgradeId, Result<(), ExternalError>),
+    /// The migration for a committed upgrade has failed, so the worker can't continue. The server
+    /// tries again, and reports a success with [`Event::WorkerAvailable`].
+    MigrationFailedAfterCommit(ExternalError),
+    /// All data up to this [`Persist::number`] is persisted.
+    Persisted(u64),
+    /// The snapshot of [`Action::Save`] at this index is persisted, or the reason why it can't be.
+    Saved(u64, Result<(), ExternalError>),
+    /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
+    /// then returns [`Action::Stop`].
+    Leave,
+}
+
+/// Output of a replica, in the order in which the server must process it.
+///
+/// [`Action::Persist`] and [`Action::Save`] must keep their order, but may finish after all other
+/// actions. A message that depends on persisted data is returned only after [`Event::Persisted`].
+#[derive(Debug)]
+pub enum Action {
+    /// Send this to a client, if it is still connected.
+    Answer(ConnectionId, Answer),
+    /// Report with [`Event::Drained`] when this connection has taken everything that was sent.
+    /// Close it if it takes nothing for [`UNREAD_TIMEOUT`](concoord_protocol::limits::UNREAD_TIMEOUT).
+    Drain(ConnectionId),
+    /// Close the connection of a client that exceeds its limits or must use another replica.
+    Disconnect(ConnectionId),
+    /// Persist this data, and confirm it with [`Event::Persisted`]. Only
+    /// [durable](concoord_protocol::view::Member::durable) replicas return this.
+    Persist(Persist),
+    /// Persist this snapshot, and confirm it with [`Event::Saved`]. Then the log that it replaces
+    /// may be deleted. Other data may be persisted meanwhile.
+    Save(Snapshot),
+    /// Watch this process, which belongs to that peer, if it runs on the same host. Report its end
+    /// with [`Event::PeerDead`].
+    Watch(ReplicaId, Process),
+    /// Send this to a peer. It may be lost, but messages to one peer stay in order. A message with
+    /// a snapshot ([`Envelope::take_snapshot`](crate::raft::Envelope::take_snapshot)) needs a
+    /// connection of its own, and [`Event::SnapshotSent`] reports the result.
+    Send(ReplicaId, PeerMessage),
+    /// Send all earlier messages to that peer, and close the streams from it. It connects again, and
+    /// learns from the answer to its hello whether it is still a member.
+    HangUp(ReplicaId),
+    /// Pass this to the worker, or to the part of the server that replaces the worker.
+    Worker(WorkerAction),
+    /// [`Replica::contacts`](crate::replica::Replica::contacts) has changed.
+    Contacts,
+    /// Send this backup to the client that requested it.
+    Backup(ConnectionId, SnapshotMetadata, Snapshot),
+    /// The view has changed.
+    View(View),
+    /// This replica has started a new cluster.
+    NewCluster(ClusterId),
+    /// Calls are answered from now on: the replica is a voter, or a learner that stays one, and its
+    /// cluster has a leader.
+    Serving,
+    /// A log message for operators.
+    Note(tracing::Level, String),
+    /// Start this replica again with a new id, so that it joins through these addresses. Its state
+    /// is useless. Without addresses, use the original configuration. Close all connections of
+    /// clients. The text is the reason, for operators.
+    Restart(Vec<Address>, String),
+    /// Stop the process: `Ok` if the replica was asked to stop, `Err` if it can't continue.
+    Stop(Result<StopReason, FatalError>),
+}
+
+/// Why a replica stops without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// It was asked to stop, and stays a member or had no cluster to leave.
+    Stopped,
+    /// It was asked to stop, and has left its cluster.
+    Left,
+    /// An operator has removed it.
+    Dismissed,
+}
+
+impl fmt::Display for StopReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stopped => "stopped",
+            Self::Left => "left the cluster",
+            Self::Dismissed => {
+                "an operator removed this replica from its cluster; to join again, delete its data \
+                 folder if it has one, and start it with -b"
+            }
+        })
+    }
+}
+
+/// A request to the worker. [`ToWorker`](concoord_protocol::message::ToWorker) describes the requests of the same
+/// name. The server itself handles `Skip` and `Code`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "see ToWorker")]
+pub enum WorkerAction {
+    Apply {
+        index: u64,
+        time_ms: u64,
+        clock_ms: u64,
+        version: Version,
+        calls: Vec<HostedCall>,
+    },
+    Read {
+        time_ms: u64,
+        version: Version,
+        calls: Vec<HostedCall>,
+    },
+    Snapshot(u64),
+    Checkpoint(u64, Version),
+    Restore(Bytes),
+    /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
+    /// has run it, the server starts a new worker from the last snapshot and omits the call.
+    /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
+    /// for it.
+    Skip(u64),
+    Code(CodeAction),
+}
+
+/// A change of the code that the worker runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CodeAction {
+    /// Replace the worker by one with this code, whose objects are in their initial state. Like
+    /// [`WorkerAction::Restore`], this cancels all earlier requests except reads.
+    /// [`Event::Restored`] follows.
+    Load(Arc<Code>),
+    /// After all earlier requests, copy the objects to a second worker and migrate them there.
+    /// [`Event::Prepared`] follows. The version is that of the cluster.
+    Prepare(Migration, Version),
+    /// Replace the worker by the second one, which has this code. Later requests wait until the
+    /// migration has succeeded. Unfinished snapshots may be lost.
+    Commit(Arc<Code>),
+    /// Kill the second worker, if there is one.
+    Abort,
+}
+
+impl From<CodeAction> for Action {
+    fn from(action: CodeAction) -> Self {
+        Self::Worker(WorkerAction::Code(action))
+    }
+}
+
+/// An address that the server must keep a connection to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Contact {
+    /// The address.
+    pub address: Address,
+    /// The replica there; `None` if it is not known.
+    pub id: Option<ReplicaId>,
+    /// The purpose of the connection.
+    pub purpose: Purpose,
+}

@@ -1,0 +1,437 @@
+//! The health of this replica: whether it can answer calls, and whether it should lead.
+//!
+//! A replica whose disk or worker lags makes every call slow if it leads. So it reports the problem
+//! to the others, and transfers leadership to a better one. One that has no worker, or whose
+//! objects have diverged, installs the state of another replica.
+//!
+//! - `worker_lag` measures how far the worker is behind the log.
+//! - `crashes` handles calls that crash the worker.
+//! - `divergence_check` describes how replicas compare the answers of their hosted objects, and
+//!   `divergence` runs this protocol.
+
+mod crashes;
+mod divergence;
+mod divergence_check;
+mod worker_lag;
+
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::call::CallId;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::view::{ReplicaId, Role, View};
+use tracing::Level;
+
+use self::crashes::{CrashVerdict, Crashes};
+use self::divergence::Divergence;
+use self::worker_lag::WorkerLag;
+use crate::machine::AnswerHash;
+use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage};
+use crate::replica::base::{Base, Phase, RejoinReason};
+use crate::replica::events::Action;
+use crate::replica::readiness::{NotReady, Problem};
+use crate::replica::witness;
+
+/// How often a replica reports a problem. A leader then also tries to transfer leadership.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct Health {
+    /// When this replica last reported a problem.
+    last_report: Option<Duration>,
+    /// Writes that the disk has not confirmed.
+    unpersisted: Backlog,
+    /// Only at the leader: uncommitted entries.
+    uncommitted: Backlog,
+    worker: WorkerLag,
+    crashes: Crashes,
+    divergence: Divergence,
+    rate: CallRate,
+    /// Whether [`Action::Serving`] was returned.
+    has_reported_serving: bool,
+    /// Whether a new worker is loading the code of a snapshot. That may fail.
+    is_loading_code: bool,
+}
+
+/// Work that is done in order: the number of the first unfinished item, and since when it is the
+/// first.
+#[derive(Default)]
+struct Backlog(Option<(u64, Duration)>);
+
+impl Backlog {
+    fn update(&mut self, first: Option<u64>, now: Duration) {
+        // The time stays while the same item is the first one.
+        if self.0.map(|(number, _)| number) != first {
+            self.0 = first.map(|first| (first, now));
+        }
+    }
+
+    /// The process was paused until now: measures all times from now on.
+    fn reset(&mut self, now: Duration) {
+        self.0 = self.0.map(|(number, _)| (number, now));
+    }
+}
+
+/// Calls per second in the last full second.
+#[derive(Default)]
+struct CallRate {
+    since: Duration,
+    calls: u64,
+    per_second: u64,
+}
+
+impl CallRate {
+    fn update(&mut self, calls: u64, now: Duration) {
+        if now >= self.since + Duration::from_secs(1) {
+            let new = calls.saturating_sub(self.calls) as f64;
+            let per_second = (new / (now - self.since).as_secs_f64()).round() as u64;
+            *self = Self { since: now, calls, per_second };
+        }
+    }
+}
+
+/// What must follow from a check of the health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    /// The log must skip this call on all replicas.
+    Skip(CallId),
+    /// This replica must leave, and join again to install the state of the others.
+    Rejoin(RejoinReason),
+    /// This replica has just been found to have diverged: it must serve no clients.
+    StopServing,
+}
+
+impl Health {
+    /// Measures all delays. `oldest_read` is the first unfinished read in the worker.
+    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, base: &Base) {
+        let now = base.now();
+        let consensus = &base.consensus;
+        self.unpersisted.update(consensus.oldest_unpersisted(), now);
+        let has_uncommitted = base.is_serving_leader() && consensus.uncommitted() > 0;
+        self.uncommitted.update(has_uncommitted.then(|| consensus.commit_index() + 1), now);
+        self.worker.measure(oldest_read, base);
+        self.rate.update(base.machine.state.calls, now);
+    }
+
+    /// The process was paused until now, and maybe its worker too: measures all times from now on.
+    pub(crate) fn reset(&mut self, now: Duration) {
+        self.worker.reset(now);
+        self.uncommitted.reset(now);
+    }
+
+    pub(crate) fn set_members(&mut self, view: &View, base: &mut Base) {
+        self.crashes.set_members(view);
+        self.divergence.set_members(view, base);
+    }
+
+    pub(crate) const fn set_loading_code(&mut self, is_loading: bool) {
+        self.is_loading_code = is_loading;
+    }
+
+    /// Tells the server when this replica is ready for the first time.
+    pub(crate) fn report_serving(&mut self, base: &mut Base) {
+        if !self.has_reported_serving
+            && !self.is_loading_code
+            && base.phase() == Phase::Joined
+            && self.not_ready(base).is_none()
+        {
+            self.has_reported_serving = true;
+            base.actions.push(Action::Serving);
+        }
+    }
+
+    /// Returns the worst problem of this replica, if it has one.
+    fn problem(&self, base: &Base) -> Option<Problem> {
+        if let Some(problem) = self.divergence.problem() {
+            return Some(problem);
+        }
+        if let Some(missing) = self.worker.missing() {
+            return Some(Problem::NoWorker(missing.reason.clone()));
+        }
+        if let Backlog(Some((_, since))) = self.unpersisted {
+            let taken = base.now() - since;
+            if taken > base.config().disk_timeout {
+                return Some(Problem::SlowDisk(taken));
+            }
+        }
+        self.worker.lag(base).map(Problem::SlowWorker)
+    }
+
+    /// Reports a problem of this replica to the others. Returns it if this replica should
+    /// transfer leadership: it leads, and a reachable voter has no problem or a less severe
+    /// one.
+    pub(crate) fn report_problem(&mut self, base: &mut Base) -> Option<Problem> {
+        let Some(problem) = self.problem(base) else {
+            self.last_report = None;
+            return None;
+        };
+        if self.last_report.is_some_and(|reported_at| base.now() < reported_at + REPORT_INTERVAL) {
+            return None;
+        }
+        // The others remove a diverged replica as soon as they know. So this replica first looks
+        // for the first difference.
+        if self.divergence.is_searching() {
+            return None;
+        }
+        self.last_report = Some(base.now());
+        base.send_to_voters_with_objects(&PeerMessage::Unhealthy(problem.kind()));
+        // The report of the first difference has told operators of a divergence.
+        if !self.has_diverged() {
+            base.note(Level::WARN, problem.to_string());
+        }
+        let leads = base.is_serving_leader() && base.phase() == Phase::Joined;
+        (leads && has_healthier_voter(problem.kind(), base)).then_some(problem)
+    }
+
+    /// A member reports a problem. If it has no worker, the leader answers with the progress of its
+    /// own worker: see [`Self::rejoin_without_worker`].
+    pub(crate) fn handle_unhealthy(id: ReplicaId, problem: HealthProblem, base: &mut Base) {
+        if base.view().member(id).is_none() {
+            return;
+        }
+        base.liveness.set_problem(id, problem, base.now());
+        if problem == HealthProblem::NoWorker && base.is_serving_leader() {
+            base.send(id, PeerMessage::WorkerProgress(base.machine.last_run()));
+        }
+    }
+
+    /// Returns the reason why calls would not be answered now; `None` if they would.
+    pub(crate) fn not_ready(&self, base: &Base) -> Option<NotReady> {
+        match base.phase() {
+            Phase::AwaitingGreeting { .. } => return Some(NotReady::Starting),
+            Phase::Joining => return Some(NotReady::Joining),
+            Phase::Stopped => return Some(NotReady::Stopping),
+            Phase::Joined if base.view().is_provisional() => return Some(NotReady::Founding),
+            Phase::Joined | Phase::Leaving { .. } => {}
+        }
+        let me = &base.config().member;
+        let view = base.view();
+        match view.role(me.id) {
+            Some(Role::Voter) => {}
+            // It stays a learner, and serves clients as voters do.
+            Some(Role::Learner) if me.learner => {}
+            Some(Role::Learner) if me.witness && view.voters_with_objects().count() < 2 => {
+                return Some(NotReady::SpareWitness);
+            }
+            Some(Role::Learner) => return Some(NotReady::CatchingUp),
+            None => return Some(NotReady::NoMember),
+        }
+        if let Some(problem) = self.problem(base) {
+            return Some(NotReady::Unhealthy(problem));
+        }
+        if let Some(witness) = witness::leader(base) {
+            return Some(NotReady::WitnessLeads(witness));
+        }
+        if let Some(stuck) = self.stuck_log(base) {
+            return Some(stuck);
+        }
+        if base.is_established_serving_leader() {
+            return None;
+        }
+        match base.consensus.leader() {
+            Some(leader) if leader == me.id => Some(NotReady::NewLeader),
+            Some(leader) if base.is_reachable(leader) => None,
+            _ => Some(base.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
+        }
+    }
+
+    /// Whether the commit index does not advance although a majority is reachable: some disks or
+    /// workers are too slow, and their replicas accept no entries.
+    fn stuck_log(&self, base: &Base) -> Option<NotReady> {
+        let (first, since) = self.uncommitted.0?;
+        let taken = base.now().saturating_sub(since);
+        if taken <= base.config().dead_timeout {
+            return None;
+        }
+        let others = base.view().voters().filter(|voter| voter.id != base.id());
+        let lacking: Vec<Address> = others
+            .filter(|voter| base.consensus.matched(voter.id) < first)
+            .map(|voter| voter.address.clone())
+            .collect();
+        // If no voter lacks the entry, its commit is under way.
+        (!lacking.is_empty()).then_some(NotReady::StuckLog(taken, lacking))
+    }
+
+    /// Returns the number of calls in the last full second.
+    pub(crate) const fn calls_per_second(&self) -> u64 {
+        self.rate.per_second
+    }
+
+    /// Whether the worker has so many calls to run that this replica accepts no more entries.
+    ///
+    /// A follower still accepts entries while it waits for the log to skip a call or to remove it:
+    /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
+    /// calls only while its own worker keeps up.
+    pub(crate) fn is_worker_full(&self, base: &Base) -> bool {
+        let waits = self.crashes.is_stuck() || matches!(base.phase(), Phase::Leaving { .. });
+        base.machine.unfinished_bytes() > UNFINISHED_BYTES_MAX
+            && (!waits || base.is_serving_leader())
+    }
+
+    /// The worker must restore a snapshot at that index, which replaces all unfinished calls.
+    pub(crate) fn begin_restore(&mut self, index: u64, now: Duration) {
+        self.worker.begin_restore(now);
+        self.divergence.begin_after(index);
+    }
+
+    /// The worker has restored the snapshot.
+    pub(crate) fn end_restore(&mut self) {
+        self.worker.end_restore();
+    }
+
+    /// Records why no worker can be started, or `None` once one runs.
+    pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>, now: Duration) {
+        self.worker.set_missing(reason, now);
+    }
+
+    /// The migration for a committed upgrade has failed here. This replica must install the
+    /// migrated state of a peer, unless a retry succeeds.
+    pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError, now: Duration) {
+        if !self.worker.is_restoring() {
+            self.worker.set_unrecoverable(reason, now);
+        }
+    }
+
+    /// A member reports that its worker has run all steps up to that one.
+    pub(crate) const fn set_worker_progress(&mut self, of: ReplicaId, step: u64) {
+        self.worker.set_peer_progress(of, step);
+    }
+
+    /// Checks whether this replica must join again since no worker can be started here, and the
+    /// leader waits for this replica. The leader waits
+    /// - for room in the backlog of this replica, or
+    /// - for its report on a call that crashes the leader's worker.
+    ///
+    /// If only another state helps, the replica does not wait for that.
+    ///
+    /// It stays if the leader has no worker either, or a worker that has made less progress. Calls
+    /// that ran only here may have been acknowledged. If this replica left, no other could prevent
+    /// that the log skips them.
+    pub(crate) fn rejoin_without_worker(&self, base: &Base) -> Option<Remedy> {
+        let missing = self.worker.missing()?;
+        if base.is_serving_leader() {
+            return None;
+        }
+        // The new state comes from the leader.
+        let leader = base.serving_leader()?;
+        let leader_problem = base.problem_of(leader);
+        if !base.is_reachable(leader)
+            || matches!(leader_problem, Some(HealthProblem::NoWorker | HealthProblem::Diverged))
+        {
+            return None;
+        }
+        let rejoin = Remedy::Rejoin(RejoinReason::NoWorker);
+        if missing.is_unrecoverable {
+            return Some(rejoin);
+        }
+        // A worker may still start.
+        if base.now() < missing.since + base.config().dead_timeout {
+            return None;
+        }
+        // Calls may have run only here.
+        if self.worker.progress_of(leader).is_none_or(|step| step < base.machine.last_run()) {
+            return None;
+        }
+        let is_waited_for = self.is_worker_full(base) || self.crashes.has_reported(leader);
+        is_waited_for.then_some(rejoin)
+    }
+
+    /// The worker has crashed twice at the call of that number.
+    pub(crate) fn handle_worker_crash(&mut self, number: u64, base: &mut Base) -> Option<Remedy> {
+        let Some(CallId { session, sequence }) = base.machine.hosted(number) else {
+            // New workers crash at a call that has run here before, and that they have to repeat to
+            // reach the present state. It can't be skipped: its reply may have reached the client.
+            // If the worker is about to get another state, this does not matter.
+            if !self.worker.is_restoring() {
+                let reason = "each crashes at a call that has run here before; a snapshot of \
+                              another replica solves this, or a restart from the disk";
+                self.worker.set_unrecoverable(reason.into(), base.now());
+            }
+            return None;
+        };
+        let text = format!("call {sequence} of session {session} crashed the object twice");
+        base.note(Level::ERROR, text);
+        self.crashes.set_stuck(number);
+        self.report_crash(base)
+    }
+
+    /// Reports the call that crashes this worker to the other replicas with objects.
+    pub(crate) fn report_crash(&mut self, base: &mut Base) -> Option<Remedy> {
+        let call = self.crashes.stuck_call(&base.machine)?;
+        base.send_to_voters_with_objects(&PeerMessage::CallCrashed(call));
+        self.handle_crash_report(base.id(), call, base)
+    }
+
+    /// A member reports a call that crashes its worker.
+    pub(crate) fn handle_crash_report(
+        &mut self,
+        by: ReplicaId,
+        call: CallId,
+        base: &mut Base,
+    ) -> Option<Remedy> {
+        match self.crashes.handle_report(by, call, base)? {
+            CrashVerdict::Ran => {
+                base.send(by, PeerMessage::CallRan(call));
+                None
+            }
+            CrashVerdict::Skip => Some(Remedy::Skip(call)),
+        }
+    }
+
+    /// Another replica has run the call.
+    pub(crate) fn handle_ran_elsewhere(&mut self, call: CallId, base: &Base) -> Option<Remedy> {
+        let must_rejoin = self.crashes.ran_elsewhere(call, base);
+        must_rejoin.then_some(Remedy::Rejoin(RejoinReason::CallRanElsewhere))
+    }
+
+    /// A hosted object has answered.
+    pub(crate) fn record_answer(&mut self, answer: AnswerHash) {
+        self.divergence.record(answer);
+    }
+
+    /// At each tick: asks other replicas for the digests of their answers, or answers the leader.
+    pub(crate) fn check_divergence(&mut self, base: &mut Base) -> Option<Remedy> {
+        self.divergence.tick(base)
+    }
+
+    /// Handles a message of another member's divergence check, sent in that recovery epoch and fork.
+    pub(crate) fn handle_divergence_message(
+        &mut self,
+        from: ReplicaId,
+        epoch: (u64, u64),
+        message: DivergenceMessage,
+        base: &mut Base,
+    ) -> Option<Remedy> {
+        let view_id = base.view().id();
+        // Replicas of another epoch or fork may rightly have other answers.
+        if epoch != (view_id.recovery_epoch, view_id.fork) {
+            return None;
+        }
+        self.divergence.handle(from, message, base)
+    }
+
+    pub(crate) const fn has_diverged(&self) -> bool {
+        self.divergence.has_diverged()
+    }
+
+    /// Returns how this replica has diverged from the others, if it has.
+    pub(crate) fn divergence(&self) -> Option<Problem> {
+        self.divergence.problem()
+    }
+
+    /// Returns the last entry up to which all replicas are known to have given the same answers.
+    pub(crate) const fn verified_index(&self) -> u64 {
+        self.divergence.verified_index()
+    }
+}
+
+/// Whether this replica can reach another voter with objects that has no problem, or a less severe
+/// one.
+fn has_healthier_voter(own: HealthProblem, base: &Base) -> bool {
+    base.view().voters_with_objects().any(|other| {
+        other.id != base.id()
+            && base.is_reachable(other.id)
+            && base.problem_of(other.id).is_none_or(|theirs| theirs < own)
+    })
+}

@@ -1,0 +1,132 @@
+//! Calls that crash the worker.
+//!
+//! A call may crash the process that hosts its object, on every replica and again after each
+//! restart. The replicas agree to skip it:
+//!
+//! 1. The worker of a replica has died twice of the same call, or did not return in time. The
+//!    replica reports the call to the others, again and again until the log skips it or it has run.
+//! 2. A replica on which the call has run says so: its reply may have reached the client, so the
+//!    call can't be skipped. After [`RAN_TIMEOUT`] the replica that can't run it joins again, to
+//!    install the state of the others.
+//! 3. If a majority of the replicas with objects has reported the call, and the rest is silent, the
+//!    leader proposes [`Command::Skip`](crate::format::entry::Command::Skip). No replica runs the call any
+//!    more.
+//!
+//! # Examples
+//!
+//! `tests/golden` shows these cases message by message:
+//!
+//! - `worker_crash.txt`: a call crashes all workers
+//! - `worker_crash_elsewhere.txt`: a call crashes only one worker
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use concoord_protocol::call::CallId;
+use concoord_protocol::view::{ReplicaId, View};
+
+use crate::machine::Machine;
+use crate::machine::session::CallStatus;
+use crate::replica::base::Base;
+
+/// How long a replica waits for the log to skip a call that another replica says has run.
+const RAN_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Crashes {
+    /// The call that crashes the worker of each member.
+    reports: BTreeMap<ReplicaId, CallId>,
+    /// The number of the call that crashes the worker of this replica.
+    stuck: Option<u64>,
+    /// Since when others have said that this call ran there.
+    ran_since: Option<Duration>,
+}
+
+/// What a report means.
+pub(super) enum CrashVerdict {
+    /// The call has run here, so the log must not skip it.
+    Ran,
+    /// A majority has reported the call, so the log must skip it.
+    Skip,
+}
+
+impl Crashes {
+    /// Whether the worker of this replica can't run a call.
+    pub(super) const fn is_stuck(&self) -> bool {
+        self.stuck.is_some()
+    }
+
+    /// Whether that member has reported a call that crashes its worker.
+    pub(super) fn has_reported(&self, id: ReplicaId) -> bool {
+        self.reports.contains_key(&id)
+    }
+
+    pub(super) fn set_members(&mut self, view: &View) {
+        self.reports.retain(|id, _| view.member(*id).is_some());
+    }
+
+    /// The worker of this replica has crashed twice at the call of that number.
+    pub(super) const fn set_stuck(&mut self, number: u64) {
+        self.stuck = Some(number);
+        self.ran_since = None;
+    }
+
+    /// Returns the call that crashes the worker of this replica, if it has not ended.
+    pub(super) fn stuck_call(&mut self, machine: &Machine) -> Option<CallId> {
+        self.reports.retain(|_, call| {
+            matches!(machine.call_status(*call), CallStatus::Unknown | CallStatus::Ran)
+        });
+        let call = self.stuck.and_then(|number| machine.hosted(number));
+        if call.is_none() {
+            self.stuck = None;
+        }
+        call
+    }
+
+    /// A member, or this replica, reports a call that crashes its worker.
+    pub(super) fn handle_report(
+        &mut self,
+        by: ReplicaId,
+        call: CallId,
+        base: &Base,
+    ) -> Option<CrashVerdict> {
+        let me = base.id();
+        if matches!(base.machine.call_status(call), CallStatus::Ran | CallStatus::Deleted) {
+            return (by != me).then_some(CrashVerdict::Ran);
+        }
+        // Witnesses run no calls.
+        let voters: Vec<ReplicaId> =
+            base.view().voters_with_objects().map(|voter| voter.id).collect();
+        if !voters.contains(&by) {
+            return None;
+        }
+        self.reports.insert(by, call);
+        if !base.is_serving_leader() {
+            return None;
+        }
+        let mut crashed = 0;
+        for id in &voters {
+            if self.reports.get(id) == Some(&call) {
+                crashed += 1;
+            } else if *id == me || !base.is_silent(*id) {
+                // A replica that can answer may have run the call.
+                return None;
+            }
+        }
+        if 2 * crashed <= voters.len() {
+            return None;
+        }
+        self.reports.retain(|_, crashed| *crashed != call);
+        Some(CrashVerdict::Skip)
+    }
+
+    /// Another replica has run the call. Returns whether this replica must install its state, since
+    /// the call crashes the worker here.
+    pub(super) fn ran_elsewhere(&mut self, call: CallId, base: &Base) -> bool {
+        let stuck = self.stuck.and_then(|number| base.machine.hosted(number));
+        let now = base.now();
+        let since = *self.ran_since.get_or_insert(now);
+        // Replicas that have forgotten the call send the same, also if the log is about to skip it.
+        stuck == Some(call) && since + RAN_TIMEOUT <= now
+    }
+}

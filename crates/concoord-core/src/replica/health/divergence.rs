@@ -1,0 +1,212 @@
+//! Runs the divergence check of a replica: sends its messages, and acts on its verdict.
+//!
+//! The protocol and its state are in [`super::divergence_check`].
+
+use concoord_protocol::call::CallId;
+use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
+use tracing::Level;
+
+use super::Remedy;
+use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
+use crate::format::entry::{Command, unpack};
+use crate::machine::AnswerHash;
+use crate::peer::{DivergenceMessage, PeerMessage};
+use crate::replica::base::Base;
+use crate::replica::readiness::Problem;
+
+#[derive(Default)]
+pub(super) struct Divergence {
+    check: DivergenceCheck,
+    /// Names the first difference, once it is known, as in ` at entry 23, a call of a.B.c`.
+    first_difference: String,
+}
+
+impl Divergence {
+    /// A hosted object has answered.
+    pub(super) fn record(&mut self, answer: AnswerHash) {
+        self.check.record(answer);
+    }
+
+    /// This replica continues from a snapshot at that index.
+    pub(super) fn begin_after(&mut self, index: u64) {
+        self.check.begin_after(index);
+    }
+
+    pub(super) const fn verified_index(&self) -> u64 {
+        self.check.verified_index()
+    }
+
+    pub(super) const fn has_diverged(&self) -> bool {
+        self.check.has_diverged()
+    }
+
+    /// Whether this replica has diverged and still looks for the first difference.
+    pub(super) const fn is_searching(&self) -> bool {
+        self.check.is_searching()
+    }
+
+    /// Returns the problem if this replica has diverged.
+    pub(super) fn problem(&self) -> Option<Problem> {
+        self.has_diverged().then(|| Problem::Diverged(self.first_difference.clone()))
+    }
+
+    /// At each tick: asks other replicas for their digests, or answers the leader.
+    pub(super) fn tick(&mut self, base: &mut Base) -> Option<Remedy> {
+        // Only answers of hosted objects are compared.
+        if !base.machine.has_worker() || base.joined_view().is_none() {
+            return None;
+        }
+        let now = base.now();
+        let progress = worker_progress(base);
+        let sent = if self.judges(base) {
+            self.check.ask((base.id(), now), progress, || replicas(base.view()))
+        } else {
+            self.check.answer(progress).into_iter().collect()
+        };
+        let remedy = self.send(sent, base);
+        if let Some((reference, first)) = self.check.report(now) {
+            self.report(reference, first, base);
+        }
+        remedy
+    }
+
+    /// Whether this replica compares the digests of all others. A diverged leader does not: with two
+    /// voters, its own digest would be the reference.
+    fn judges(&self, base: &Base) -> bool {
+        base.is_established_serving_leader() && !self.has_diverged()
+    }
+
+    /// The members have changed. If this replica has diverged and all others with objects are gone,
+    /// its objects are the only copy, so it serves them again.
+    pub(super) fn set_members(&mut self, view: &View, base: &mut Base) {
+        let mut others = view.voters_with_objects().filter(|voter| voter.id != base.id());
+        if self.has_diverged() && others.next().is_none() && view.member(base.id()).is_some() {
+            self.check.forget_difference();
+            self.first_difference.clear();
+            let text = "the objects of this replica had diverged, but the others are gone: it serves \
+                        calls again";
+            base.note(Level::WARN, text);
+        }
+    }
+
+    /// Handles a message of another member's divergence check.
+    pub(super) fn handle(
+        &mut self,
+        from: ReplicaId,
+        message: DivergenceMessage,
+        base: &mut Base,
+    ) -> Option<Remedy> {
+        let progress = worker_progress(base);
+        let is_from_leader = base.consensus.leader() == Some(from);
+        match message {
+            DivergenceMessage::Ask { index, verified_index } if is_from_leader => {
+                self.check.handle_question(from, index, verified_index);
+            }
+            DivergenceMessage::Digest { index, digest } if self.judges(base) => {
+                let replicas = replicas(base.view());
+                let sent = self.check.compare(base.id(), from, (index, digest), &replicas);
+                return self.send(sent, base);
+            }
+            DivergenceMessage::Diverged(reference) if is_from_leader => {
+                return self.diverge(reference, base);
+            }
+            DivergenceMessage::List => {
+                let list = self.check.list(progress);
+                return self.send(vec![(from, list)], base);
+            }
+            DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
+            // The sender or this replica no longer leads.
+            DivergenceMessage::Ask { .. }
+            | DivergenceMessage::Digest { .. }
+            | DivergenceMessage::Diverged(_) => {}
+        }
+        None
+    }
+
+    /// Sends these messages. One of them may say that this replica itself has diverged.
+    fn send(
+        &mut self,
+        messages: Vec<(ReplicaId, DivergenceMessage)>,
+        base: &mut Base,
+    ) -> Option<Remedy> {
+        let ViewId { recovery_epoch, fork, .. } = base.view().id();
+        let mut remedy = None;
+        for (to, message) in messages {
+            if let DivergenceMessage::Diverged(reference) = message
+                && to == base.id()
+            {
+                remedy = self.diverge(reference, base);
+            } else {
+                base.send(to, PeerMessage::Divergence(recovery_epoch, fork, message));
+            }
+        }
+        remedy
+    }
+
+    /// This replica has diverged from `reference`: it asks that one for its answers.
+    fn diverge(&mut self, reference: ReplicaId, base: &mut Base) -> Option<Remedy> {
+        if !self.check.diverge(reference, base.now()) {
+            return None;
+        }
+        let ViewId { recovery_epoch, fork, .. } = base.view().id();
+        let list = DivergenceMessage::List;
+        base.send(reference, PeerMessage::Divergence(recovery_epoch, fork, list));
+        Some(Remedy::StopServing)
+    }
+
+    fn report(&mut self, reference: ReplicaId, first: FirstDifference, base: &mut Base) {
+        self.first_difference = match first {
+            FirstDifference::Step(index, step) => {
+                format!(" at entry {index}, {}", describe_step(index, step, base))
+            }
+            FirstDifference::Before(index) => format!(" at entry {index} or before"),
+            FirstDifference::Unknown => String::new(),
+        };
+        let compared_with = match base.view().member(reference) {
+            Some(member) => format!(" (compared with {})", member.address),
+            // It was removed in the meantime.
+            None => String::new(),
+        };
+        let text = format!(
+            "{}{compared_with}: this replica refuses calls until it has installed a snapshot from \
+             them",
+            Problem::Diverged(self.first_difference.clone()),
+        );
+        base.note(Level::ERROR, text);
+    }
+}
+
+fn worker_progress(base: &Base) -> WorkerProgress {
+    let index = base.machine.finished(base.consensus.applied_index());
+    WorkerProgress { index, digest: base.machine.state.answers }
+}
+
+/// Names the call of that step, if the log still has it.
+fn describe_step(index: u64, step: CallId, base: &Base) -> String {
+    if step.session.0 == 0 {
+        return "the end of a session, a timer or a removal".into();
+    }
+    let entry = base.consensus.entry(index).and_then(|data| unpack(data).ok());
+    let commands = entry.map(|(_, commands)| commands).unwrap_or_default();
+    let called = commands.into_iter().find_map(|command| {
+        let Command::Call(call) = command else { return None };
+        (call.id() == step).then_some(call)
+    });
+    called.map_or_else(
+        || format!("call {} of session {}", step.sequence, step.session),
+        |call| {
+            let interface = base.machine.interface_of(&call.object.class);
+            let class = interface.map_or(&call.object.class, |interface| &interface.class);
+            format!("a call of {class}.{}", call.method)
+        },
+    )
+}
+
+/// The members that host objects.
+fn replicas(view: &View) -> Replicas {
+    let learners = view.members.iter().filter(|(it, role)| *role == Role::Learner && !it.witness);
+    Replicas {
+        voters: view.voters_with_objects().map(|member| member.id).collect(),
+        learners: learners.map(|(member, _)| member.id).collect(),
+    }
+}

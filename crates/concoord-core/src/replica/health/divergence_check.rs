@@ -1,0 +1,434 @@
+//! Finds replicas whose hosted objects have diverged from those of the others.
+//!
+//! # The problem
+//!
+//! All replicas run the same calls in the same order, so their objects must give the same answers.
+//! An object that depends on anything else (an environment variable, a file on the host, a module
+//! that a method imports when it is called, bad memory) diverges from its copies. Nothing in the
+//! log shows this, and after the next failover clients see another state.
+//!
+//! # The digest
+//!
+//! An *answer* is a returned value, the class of a raised exception, or the fact that a call waits.
+//! The digest of a replica *at index N* is the sum of the hashes of all answers of its hosted
+//! objects to entries up to N. It is replicated state: a replica that starts from a snapshot
+//! continues with the digest in it.
+//!
+//! Workers finish at different times. So replicas compare their digests at an index that the leader
+//! names, never "now". The digest at an earlier index is the present one minus the hashes of the
+//! later answers, which are kept here (`AnswerHistory`).
+//!
+//! # The protocol
+//!
+//! ```text
+//!  leader ── Ask(N) ──────▶ every replica with the objects
+//!  leader ◀─ Digest(N) ──── each, once its worker has run all calls up to N
+//!  leader ── Diverged(R) ─▶ X, whose digest differs from the reference digest, which R has
+//!       X ── List ────────▶ R
+//!       X ◀─ Answers ────── R
+//! ```
+//!
+//! 1. While there are new answers, the leader asks four times a second. It names the last entry
+//!    that its own worker has finished.
+//! 2. The *reference digest* is the one that a majority of the voters report, witnesses excluded.
+//!    If all of them have reported and no digest has a majority, it is the leader's. So with two
+//!    replicas it is always the leader's.
+//! 3. A replica with another digest has diverged, even if it leads. It stops serving at once. It
+//!    compares its answers one by one with those of a replica that has the reference digest, and
+//!    logs the first difference.
+//! 4. Then it tells the others. If it leads, it transfers the leadership. The leader removes it
+//!    through the log as soon as the others are a majority without its vote. It joins again and
+//!    installs a snapshot.
+//! 5. If all other replicas with objects are gone, the diverged one has the only copy. Then it serves
+//!    calls again.
+//! 6. A replica that diverges again within an hour waits before it is added again
+//!    ([`rejoin_delay`](crate::replica::membership)).
+//!
+//! # Invariants
+//!
+//! - A diverged replica judges no other one, even if it leads.
+//! - A diverged replica votes until the log has removed it. So no quorum is lost, and two halves
+//!   cannot remove each other: each removal needs a leader and a majority of the members before it.
+//! - Replicas accept verdicts only from the present leader, and only within one recovery epoch and
+//!   fork.
+//! - The leader ignores digests of witnesses and of replicas that are no longer members.
+//!
+//! # What is not compared
+//!
+//! - Built-in objects: `concoord status` compares digests of their whole state.
+//! - Answers of read-only calls, which may run on any replica.
+//! - The state of hosted objects: a difference shows only in an answer.
+//!
+//! # Examples
+//!
+//! `tests/golden` shows these cases message by message:
+//!
+//! - `divergence.txt`: a replica diverges and joins again
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use concoord_protocol::call::CallId;
+use concoord_protocol::limits::COMPARED_ANSWERS_MAX;
+use concoord_protocol::view::ReplicaId;
+
+use crate::machine::AnswerHash;
+use crate::peer::{AnswerList, DivergenceMessage};
+
+/// How often the leader asks.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// Rounds that the leader remembers. A worker that lags behind all of them is compared once it has
+/// caught up.
+const ROUNDS_MAX: usize = 64;
+
+/// How long a diverged replica waits for the answers of another one.
+const LIST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How far the worker of this replica is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WorkerProgress {
+    /// All calls of entries up to this one have run.
+    pub(crate) index: u64,
+    /// The digest of all answers so far, including those to later entries.
+    pub(crate) digest: u64,
+}
+
+/// The members that host objects.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    pub(crate) voters: Vec<ReplicaId>,
+    pub(crate) learners: Vec<ReplicaId>,
+}
+
+impl Replicas {
+    fn all(&self) -> impl Iterator<Item = ReplicaId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+}
+
+/// The first answer of this replica that differs from the reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FirstDifference {
+    /// The answer to this step of that entry.
+    Step(u64, CallId),
+    /// An answer to an entry up to this one.
+    Before(u64),
+    /// The other replica did not list its answers in time.
+    Unknown,
+}
+
+#[derive(Default)]
+pub(crate) struct DivergenceCheck {
+    history: AnswerHistory,
+    /// All replicas are known to have given the same answers up to this entry.
+    verified_index: u64,
+    /// At the leader: the indexes that it asked for, the latest last.
+    rounds: VecDeque<Round>,
+    last_asked: Duration,
+    /// The leader's question that this replica has not answered yet: the leader and the index.
+    question: Option<(ReplicaId, u64)>,
+    /// Set once this replica has diverged.
+    difference: Option<Difference>,
+}
+
+/// The digests at one index.
+struct Round {
+    index: u64,
+    digests: BTreeMap<ReplicaId, u64>,
+}
+
+enum Difference {
+    /// This replica asked the reference replica for its answers at that time.
+    Searching {
+        reference: ReplicaId,
+        since: Duration,
+    },
+    Found(ReplicaId, FirstDifference),
+    Reported,
+}
+
+impl DivergenceCheck {
+    /// Records an answer of a hosted object.
+    pub(crate) fn record(&mut self, answer: AnswerHash) {
+        self.history.push(answer);
+    }
+
+    /// This replica continues from a snapshot at that index.
+    pub(crate) fn begin_after(&mut self, index: u64) {
+        self.history = AnswerHistory { latest: VecDeque::new(), start: index };
+    }
+
+    /// All replicas are known to have given the same answers up to this entry.
+    pub(crate) const fn verified_index(&self) -> u64 {
+        self.verified_index
+    }
+
+    /// Whether this replica has diverged.
+    pub(crate) const fn has_diverged(&self) -> bool {
+        self.difference.is_some()
+    }
+
+    /// Whether this replica has diverged and still looks for the first difference.
+    pub(crate) const fn is_searching(&self) -> bool {
+        matches!(self.difference, Some(Difference::Searching { .. } | Difference::Found(..)))
+    }
+
+    /// At the leader, at each tick: starts a round if one is due. Returns messages to send.
+    pub(crate) fn ask(
+        &mut self,
+        (me, now): (ReplicaId, Duration),
+        progress: WorkerProgress,
+        replicas: impl FnOnce() -> Replicas,
+    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+        if now < self.last_asked + ASK_EVERY {
+            return Vec::new();
+        }
+        self.last_asked = now;
+
+        // Start a round if there are answers that no round covers.
+        let newest = self.rounds.back().map_or(self.verified_index, |round| round.index);
+        let has_news = progress.index > newest && self.history.last() > newest;
+        if has_news && let Some(digest) = self.history.digest_at(progress.index, progress) {
+            let digests = BTreeMap::from([(me, digest)]);
+            self.rounds.push_back(Round { index: progress.index, digests });
+            if self.rounds.len() > ROUNDS_MAX {
+                self.rounds.pop_front();
+            }
+        }
+
+        // Ask all replicas that have not reported. This also repeats lost questions and verdicts.
+        let Some(round) = self.rounds.back() else { return Vec::new() };
+        let index = round.index;
+        let question = DivergenceMessage::Ask { index, verified_index: self.verified_index };
+        let replicas = replicas();
+        let silent = replicas.all().filter(|id| !round.digests.contains_key(id));
+        let mut sent: Vec<_> = silent.map(|id| (id, question.clone())).collect();
+        sent.extend(self.judge(me, index, &replicas));
+        sent
+    }
+
+    /// At the leader: a replica has reported its digest. Returns messages to send.
+    pub(crate) fn compare(
+        &mut self,
+        me: ReplicaId,
+        from: ReplicaId,
+        (index, digest): (u64, u64),
+        replicas: &Replicas,
+    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+        let Some(round) = self.rounds.iter_mut().find(|round| round.index == index) else {
+            return Vec::new();
+        };
+        // Witnesses have no answers, and removed replicas have no say.
+        if replicas.all().any(|id| id == from) {
+            round.digests.insert(from, digest);
+        }
+        self.judge(me, index, replicas)
+    }
+
+    /// Returns verdicts for the replicas that have diverged at that index.
+    fn judge(
+        &mut self,
+        me: ReplicaId,
+        index: u64,
+        replicas: &Replicas,
+    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+        let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
+            return Vec::new();
+        };
+        let Some(digest) = round.reference_digest(me, &replicas.voters) else {
+            return Vec::new();
+        };
+        // Diverged replicas compare their answers with the leader if it has the reference digest.
+        let mut candidates = std::iter::once(me).chain(replicas.voters.iter().copied());
+        let reference = candidates.find(|id| round.digests.get(id) == Some(&digest));
+        let mut verdicts = Vec::new();
+        let mut have_all_reported = true;
+        for id in replicas.all() {
+            match round.digests.get(&id) {
+                Some(reported) if *reported == digest => {}
+                Some(_) => {
+                    verdicts
+                        .extend(reference.map(|other| (id, DivergenceMessage::Diverged(other))));
+                }
+                None => have_all_reported = false,
+            }
+        }
+        // Earlier rounds are superfluous now: the digest covers all answers before.
+        if verdicts.is_empty() && have_all_reported {
+            self.verify(index);
+            self.rounds.retain(|round| round.index > index);
+        }
+        verdicts
+    }
+
+    /// All replicas gave the same answers up to that entry.
+    fn verify(&mut self, index: u64) {
+        if index > self.verified_index {
+            self.verified_index = index;
+            self.history.forget(index);
+        }
+    }
+
+    /// The leader asks for the digest at an index. An older question of the same leader stays: a
+    /// worker that lags would never reach the latest one.
+    pub(crate) fn handle_question(&mut self, leader: ReplicaId, index: u64, verified_index: u64) {
+        self.verify(verified_index);
+        if self.question.is_none_or(|(asker, _)| asker != leader) {
+            self.question = Some((leader, index));
+        }
+    }
+
+    /// Returns the digest that the leader has asked for, once the worker has reached its index.
+    pub(crate) fn answer(
+        &mut self,
+        progress: WorkerProgress,
+    ) -> Option<(ReplicaId, DivergenceMessage)> {
+        let (leader, index) = self.question.take_if(|(_, index)| *index <= progress.index)?;
+        // None if this replica started from a later snapshot.
+        let digest = self.history.digest_at(index, progress)?;
+        Some((leader, DivergenceMessage::Digest { index, digest }))
+    }
+
+    /// This replica has diverged from `reference`. Returns false if this was known.
+    pub(crate) fn diverge(&mut self, reference: ReplicaId, now: Duration) -> bool {
+        let is_new = self.difference.is_none();
+        self.difference.get_or_insert(Difference::Searching { reference, since: now });
+        is_new
+    }
+
+    /// No other replica is left, so this one has not diverged from any.
+    pub(crate) fn forget_difference(&mut self) {
+        self.difference = None;
+    }
+
+    /// The latest answers, for a diverged replica.
+    pub(crate) fn list(&self, progress: WorkerProgress) -> DivergenceMessage {
+        let AnswerHistory { latest, start } = &self.history;
+        DivergenceMessage::Answers(AnswerList {
+            start: *start,
+            digest: self.history.digest_at(*start, progress).unwrap_or_default(),
+            end: progress.index,
+            answers: latest.iter().map(|answer| (answer.step, answer.hash as u32)).collect(),
+        })
+    }
+
+    /// The reference replica has listed its answers: finds the first difference.
+    pub(crate) fn search(
+        &mut self,
+        from: ReplicaId,
+        theirs: &AnswerList,
+        progress: WorkerProgress,
+    ) {
+        if matches!(self.difference, Some(Difference::Searching { reference, .. }) if reference == from)
+        {
+            let first = self.history.first_difference(theirs, progress);
+            self.difference = Some(Difference::Found(from, first));
+        }
+    }
+
+    /// Returns the reference replica and the first difference when the search has ended. Later
+    /// calls return `None`.
+    pub(crate) fn report(&mut self, now: Duration) -> Option<(ReplicaId, FirstDifference)> {
+        let report = match self.difference {
+            Some(Difference::Found(reference, first)) => (reference, first),
+            Some(Difference::Searching { reference, since }) if since + LIST_TIMEOUT <= now => {
+                (reference, FirstDifference::Unknown)
+            }
+            Some(Difference::Searching { .. } | Difference::Reported) | None => return None,
+        };
+        self.difference = Some(Difference::Reported);
+        Some(report)
+    }
+}
+
+impl Round {
+    /// The digest of a majority of `voters`, or else the leader's once all voters have reported.
+    fn reference_digest(&self, leader: ReplicaId, voters: &[ReplicaId]) -> Option<u64> {
+        let reported = voters.iter().filter_map(|id| self.digests.get(id));
+        for digest in reported.clone() {
+            let votes = reported.clone().filter(|other| *other == digest).count();
+            if 2 * votes > voters.len() {
+                return Some(*digest);
+            }
+        }
+        // A voter that has not reported may still complete a majority.
+        if reported.count() < voters.len() {
+            return None;
+        }
+        self.digests.get(&leader).copied()
+    }
+}
+
+/// The latest answers of this replica, in the order in which the worker gave them.
+#[derive(Default)]
+struct AnswerHistory {
+    latest: VecDeque<AnswerHash>,
+    /// All answers to entries after this one are in `latest`.
+    start: u64,
+}
+
+impl AnswerHistory {
+    fn push(&mut self, answer: AnswerHash) {
+        self.latest.push_back(answer);
+        if self.latest.len() > COMPARED_ANSWERS_MAX
+            && let Some(oldest) = self.latest.pop_front()
+        {
+            self.start = self.start.max(oldest.index);
+        }
+    }
+
+    /// Drops answers to entries up to that one. The leader asks for no earlier digests.
+    fn forget(&mut self, index: u64) {
+        self.latest.retain(|answer| answer.index > index);
+        self.start = self.start.max(index);
+    }
+
+    /// The last entry with an answer.
+    fn last(&self) -> u64 {
+        self.latest.back().map_or(0, |answer| answer.index)
+    }
+
+    /// The digest at that index. `None` if the worker is not there yet, or if the answers since
+    /// then are no longer kept.
+    fn digest_at(&self, index: u64, progress: WorkerProgress) -> Option<u64> {
+        if !(self.start..=progress.index).contains(&index) {
+            return None;
+        }
+        let later = self.latest.iter().filter(|answer| answer.index > index);
+        Some(later.fold(progress.digest, |digest, answer| digest.wrapping_sub(answer.hash)))
+    }
+
+    fn first_difference(&self, theirs: &AnswerList, progress: WorkerProgress) -> FirstDifference {
+        if self.digest_at(theirs.start, progress).is_some_and(|digest| digest != theirs.digest) {
+            return FirstDifference::Before(theirs.start);
+        }
+
+        // A step may have several answers: it may end other calls before it ends itself. So compare
+        // the sums of the hashes of each step.
+        let mut sums: BTreeMap<CallId, u32> = BTreeMap::new();
+        for (step, hash) in &theirs.answers {
+            let sum = sums.entry(*step).or_default();
+            *sum = sum.wrapping_add(*hash);
+        }
+        for AnswerHash { step, hash, .. } in &self.latest {
+            let sum = sums.entry(*step).or_default();
+            *sum = sum.wrapping_sub(*hash as u32);
+        }
+
+        // Compare only entries that both histories cover.
+        let both = theirs.start.max(self.start).saturating_add(1)..=theirs.end.min(progress.index);
+        let first = self
+            .latest
+            .iter()
+            .filter(|answer| both.contains(&answer.index))
+            .filter(|answer| sums.get(&answer.step).is_some_and(|sum| *sum != 0))
+            .min_by_key(|answer| answer.index);
+        first.map_or(FirstDifference::Unknown, |answer| {
+            FirstDifference::Step(answer.index, answer.step)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

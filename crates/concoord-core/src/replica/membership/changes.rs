@@ -1,0 +1,439 @@
+//! The changes of the members that the leader considers, and the next one that it proposes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
+use concoord_protocol::message::{AdminRequest, MemberSelector};
+use concoord_protocol::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
+
+use super::founding;
+use crate::peer::HealthProblem;
+use crate::replica::base::Base;
+use crate::replica::readiness::list;
+
+/// How fast a learner must catch up with the log to be promoted.
+const CATCH_UP_MAX: Duration = Duration::from_millis(200);
+
+/// The longest time that a diverged replica waits before it is added again.
+const REJOIN_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// How long a leader keeps a request to join, or one of an operator, after it was last repeated.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Members that have asked to leave.
+    leaving: BTreeSet<ReplicaId>,
+    /// Replicas that ask to become members.
+    joining: BTreeMap<ReplicaId, JoinRequest>,
+    /// The requests of operators to carry out, and when each was last repeated.
+    requested: BTreeMap<AdminRequest, Duration>,
+    /// The index that each learner must reach, and when it was set.
+    goals: BTreeMap<ReplicaId, (u64, Duration)>,
+}
+
+/// A request to become a member, which the replica repeats.
+struct JoinRequest {
+    member: Member,
+    first_request: Duration,
+    last_request: Duration,
+    /// Whether this leader has reached the replica at the address that it states.
+    is_reached: bool,
+}
+
+/// Why the leader can't carry out the request of an operator.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Objection {
+    #[error("no request for a leader")]
+    NotForLeader,
+    #[error("{0} does not answer")]
+    Silent(Address),
+    #[error("{0} can't start a worker for the object: see its log")]
+    NoWorker(Address),
+    #[error("{address} is {behind} entries behind: try again when it has caught up")]
+    Lagging { address: Address, behind: u64 },
+    #[error("it is the only voter with objects: stop it to end the cluster")]
+    OnlyVoter,
+    #[error(
+        "without it there would be no quorum: of the other {others} voters {needed} must answer, \
+         and {} do not",
+        list(.silent)
+    )]
+    NoQuorum { others: usize, needed: usize, silent: Vec<Address> },
+}
+
+impl Changes {
+    /// A replica asks to become a member. Returns whether it is the first request.
+    pub(super) fn join(&mut self, member: Member, now: Duration) -> bool {
+        // The delay of a diverged replica counts from its first request.
+        if let Some(request) = self.joining.get_mut(&member.id) {
+            request.last_request = now;
+            // A durable replica may have been started again with other options.
+            request.is_reached &= request.member.address == member.address;
+            request.member = member;
+            return false;
+        }
+        let has_room = self.joining.len() < MEMBERS_MAX;
+        if has_room {
+            let request =
+                JoinRequest { member, first_request: now, last_request: now, is_reached: false };
+            self.joining.insert(request.member.id, request);
+        }
+        has_room
+    }
+
+    /// Returns the replicas that ask to become members.
+    pub(super) fn joining(&self) -> impl Iterator<Item = &Member> {
+        self.joining.values().map(|request| &request.member)
+    }
+
+    /// Returns the addresses of the joining replicas that this leader has not reached.
+    pub(super) fn unreached(&self) -> impl Iterator<Item = Address> {
+        let requests = self.joining.values().filter(|request| !request.is_reached);
+        requests.map(|request| request.member.address.clone())
+    }
+
+    /// That replica has answered at that address. Returns whether this leader had not reached it
+    /// before.
+    pub(super) fn reached(&mut self, address: &Address, id: ReplicaId) -> bool {
+        let request = self.joining.get_mut(&id);
+        let Some(request) = request.filter(|request| request.member.address == *address) else {
+            return false;
+        };
+        let is_new = !std::mem::replace(&mut request.is_reached, true);
+        // Earlier requests came from processes that have ended.
+        self.joining.retain(|other, request| *other == id || request.member.address != *address);
+        is_new
+    }
+
+    pub(super) fn is_joining(&self, id: ReplicaId) -> bool {
+        self.joining.contains_key(&id)
+    }
+
+    /// A member asks to leave.
+    pub(super) fn leave(&mut self, id: ReplicaId) {
+        self.leaving.insert(id);
+    }
+
+    pub(super) fn is_leaving(&self, id: ReplicaId) -> bool {
+        self.leaving.contains(&id)
+    }
+
+    /// A member that asked to leave was restarted since.
+    pub(super) fn returned(&mut self, id: ReplicaId) {
+        self.leaving.remove(&id);
+    }
+
+    /// Forgets the requests of a removed member.
+    pub(super) fn forget(&mut self, id: ReplicaId) {
+        self.joining.remove(&id);
+        self.leaving.remove(&id);
+    }
+
+    /// This replica continues alone. Requests of the members of the last view are obsolete.
+    pub(super) fn went_solo(&mut self, last: &View) {
+        self.joining.retain(|id, _| last.member(*id).is_none());
+    }
+
+    /// Records an operator's request that this leader must carry out.
+    pub(super) fn request(&mut self, request: AdminRequest, now: Duration) {
+        if self.requested.len() < ADMIN_REQUESTS_MAX || self.requested.contains_key(&request) {
+            self.requested.insert(request, now);
+        }
+    }
+
+    pub(super) fn is_requested(&self, request: &AdminRequest) -> bool {
+        self.requested.contains_key(request)
+    }
+
+    /// Drops requests that are no longer repeated. Returns whether a request to join was among
+    /// them.
+    pub(super) fn expire_requests(&mut self, now: Duration) -> bool {
+        let oldest = now.saturating_sub(REQUEST_TIMEOUT);
+        self.requested.retain(|_, repeated_at| *repeated_at >= oldest);
+        let before = self.joining.len();
+        self.joining.retain(|_, request| request.last_request >= oldest);
+        self.joining.len() < before
+    }
+
+    /// Gives all learners a new goal: this replica has become the leader, or was paused.
+    pub(super) fn reset(&mut self) {
+        self.goals.clear();
+    }
+
+    /// Returns the change that this leader must propose now, if there is one.
+    pub(super) fn next(&mut self, base: &Base) -> Option<Change> {
+        self.removal(base)
+            .or_else(|| self.promotion(base))
+            .or_else(|| update(base))
+            .or_else(|| self.addition(base))
+            .or_else(|| self.version_raise(base))
+    }
+
+    fn removal(&self, base: &Base) -> Option<Change> {
+        let (id, reason) = self.next_removal(base)?;
+        // The clock of this replica may be behind that of the last leader.
+        let at_ms = base.machine.state.time_ms.max(base.clock.wall_ms());
+        Some(Change::Remove { id, at_ms, reason })
+    }
+
+    /// Returns the next member to remove, and the reason.
+    fn next_removal(&self, base: &Base) -> Option<(ReplicaId, RemovalReason)> {
+        let others = base.view().members.iter().filter(|(member, _)| member.id != base.id());
+        // An operator's request comes first.
+        for (member, _) in others.clone() {
+            let request = AdminRequest::Remove(MemberSelector::Id(member.id));
+            if self.is_requested(&request) && self.objection(&request, base).is_none() {
+                return Some((member.id, RemovalReason::Dismissed));
+            }
+        }
+        for (member, role) in others {
+            if let Some(reason) = self.reason(member, *role, base) {
+                return Some((member.id, reason));
+            }
+        }
+        None
+    }
+
+    /// Returns the reason to remove that member now, if there is one. If several apply, the order
+    /// of the checks determines which one the view records.
+    fn reason(&self, member: &Member, role: Role, base: &Base) -> Option<RemovalReason> {
+        let id = member.id;
+        let is_learner = role == Role::Learner;
+        let is_diverged = base.problem_of(id) == Some(HealthProblem::Diverged);
+        // These members still vote, so they stay until the others can commit without them.
+        if (is_diverged || self.is_leaving(id))
+            && (is_learner || has_responsive_majority_without(id, base))
+        {
+            return Some(if is_diverged { RemovalReason::Diverged } else { RemovalReason::Left });
+        }
+        // A dead or replaced member no longer votes, so its removal needs no responsiveness check:
+        // the cluster loses no vote, and the quorum does not grow. The voters that commit the
+        // removal are also a quorum after it. A dead durable member stays a member, since it may be
+        // started again with its log.
+        if base.liveness.is_dead(id) && !member.durable {
+            return Some(RemovalReason::Died);
+        }
+        if self.is_replaced(base.latest(member)) {
+            return Some(RemovalReason::Replaced);
+        }
+        let may_time_out = !member.durable || base.config().removes_durable;
+        if may_time_out && base.is_silent(id) && (is_learner || may_remove_silent_voter(base)) {
+            return Some(RemovalReason::Silent);
+        }
+        None
+    }
+
+    /// Whether a new replica asks to join at the address of that member, and has answered there.
+    fn is_replaced(&self, member: &Member) -> bool {
+        let mut newcomers = self.joining.values().filter(|request| request.is_reached);
+        newcomers.any(|JoinRequest { member: new, .. }| {
+            new.address == member.address && new.id != member.id
+        })
+    }
+
+    /// Whether a quorum needs a voter that is leaving. The leader then proposes no more calls: that
+    /// voter may have no room for them, and it must accept all earlier entries before the one that
+    /// removes it.
+    pub(super) fn is_leaving_voter_needed(&self, base: &Base) -> bool {
+        let view = base.view();
+        view.voters().any(|voter| self.is_leaving(voter.id))
+            && !view.has_quorum(|id| !self.is_leaving(id) && is_responsive(id, base))
+    }
+
+    /// Promotes a learner that has caught up with the log, unless it must stay a learner.
+    fn promotion(&mut self, base: &Base) -> Option<Change> {
+        let view = base.view();
+        if view.is_provisional() && !founding::has_majority(base) {
+            return None;
+        }
+        // With one replica with objects, a witness as the second voter would only add a possible
+        // failure.
+        let is_witness_useful = view.voters_with_objects().count() >= 2;
+        self.goals.retain(|id, _| view.role(*id) == Some(Role::Learner));
+        let last = base.consensus.last_index();
+        let now = base.now();
+        for (member, role) in &view.members {
+            if *role != Role::Learner {
+                continue;
+            }
+            let id = member.id;
+            let matched = base.consensus.matched(id);
+            let (goal, since) = *self.goals.entry(id).or_insert((last, now));
+            // Nothing matches before the leader has got the first answer of the learner.
+            if matched < goal || matched == 0 {
+                continue;
+            }
+            let stays = member.learner || member.witness && !is_witness_useful;
+            if since + CATCH_UP_MAX >= now
+                && base.heard_within(id, CATCH_UP_MAX)
+                && (!stays || self.is_requested(&AdminRequest::Promote(MemberSelector::Id(id))))
+            {
+                if view.is_provisional() {
+                    // This entry establishes the cluster. A learner that lacks it may still abandon
+                    // the cluster, and so must not become a voter. New goals make each learner
+                    // store the entry first.
+                    self.goals.clear();
+                }
+                return Some(Change::Promote(id));
+            }
+            // It was too slow, or stays a learner: measure it again up to the present end.
+            self.goals.insert(id, (last, now));
+        }
+        None
+    }
+
+    /// Returns by how many entries a learner lags, if it does not keep up with the log.
+    fn lag(&self, id: ReplicaId, base: &Base) -> Option<u64> {
+        let matched = base.consensus.matched(id);
+        let misses_goal = self
+            .goals
+            .get(&id)
+            .is_some_and(|(goal, since)| matched < *goal && *since + CATCH_UP_MAX < base.now());
+        (matched == 0 || misses_goal).then(|| base.consensus.last_index() - matched)
+    }
+
+    fn addition(&self, base: &Base) -> Option<Change> {
+        let view = base.view();
+        if view.members.len() >= MEMBERS_MAX {
+            return None;
+        }
+        for JoinRequest { member, first_request, is_reached, .. } in self.joining.values() {
+            // A replica that has diverged repeatedly must wait.
+            let delay = rejoin_delay(view.divergences(&member.address));
+            if *is_reached
+                && member.versions.check(view.version).is_ok()
+                && view.member(member.id).is_none()
+                && *first_request + delay <= base.now()
+            {
+                return Some(Change::Add(member.clone()));
+            }
+        }
+        None
+    }
+
+    /// Raises the cluster version to the highest one that all members and joining replicas support.
+    fn version_raise(&self, base: &Base) -> Option<Change> {
+        let view = base.view();
+        let mut members = view.members.iter().map(|(member, _)| base.latest(member));
+        let version =
+            members.clone().chain(self.joining()).map(|member| member.versions.max).min()?;
+        // A silent member may be restarting with an older release.
+        let is_due = version > view.version
+            && !view.is_provisional()
+            && members.all(|member| is_responsive(member.id, base));
+        is_due.then_some(Change::RaiseVersion(version))
+    }
+
+    /// Returns the reason why this leader can't carry out the request of an operator; `None` if it
+    /// can.
+    pub(super) fn objection(&self, request: &AdminRequest, base: &Base) -> Option<Objection> {
+        match request {
+            AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(*id, base),
+            AdminRequest::Promote(MemberSelector::Id(id)) => self.objection_to_promotion(*id, base),
+            AdminRequest::Add(_)
+            | AdminRequest::Remove(_)
+            | AdminRequest::Promote(_)
+            | AdminRequest::ForceSolo => Some(Objection::NotForLeader),
+        }
+    }
+
+    fn objection_to_promotion(&self, id: ReplicaId, base: &Base) -> Option<Objection> {
+        let address = base.view().member(id)?.address.clone();
+        if !heard_recently(id, base) {
+            return Some(Objection::Silent(address));
+        }
+        if base.problem_of(id) == Some(HealthProblem::NoWorker) {
+            return Some(Objection::NoWorker(address));
+        }
+        self.lag(id, base).map(|behind| Objection::Lagging { address, behind })
+    }
+}
+
+/// Updates a member that was restarted with another address, domain or release.
+fn update(base: &Base) -> Option<Change> {
+    base.view().members.iter().find_map(|(old, _)| {
+        let new = base.latest(old);
+        let differs =
+            new.address != old.address || new.domain != old.domain || new.versions != old.versions;
+        // The last handshake of a silent member may be older than the view.
+        (differs && is_responsive(old.id, base)).then(|| Change::Update(new.clone()))
+    })
+}
+
+fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
+    let view = base.view();
+    if view.role(id) != Some(Role::Voter) {
+        return None;
+    }
+    if view.voters_with_objects().all(|member| member.id == id) {
+        return Some(Objection::OnlyVoter);
+    }
+    // The other voters must have a quorum among themselves.
+    let mut others = 0;
+    let mut silent = Vec::new();
+    for voter in view.voters().filter(|voter| voter.id != id) {
+        others += 1;
+        if !heard_recently(voter.id, base) {
+            silent.push(voter.address.clone());
+        }
+    }
+    let needed = others / 2 + 1;
+    if others - silent.len() >= needed {
+        return None;
+    }
+    Some(Objection::NoQuorum { others, needed, silent })
+}
+
+/// Whether that member is this replica, or has sent a message within two election timeouts.
+fn heard_recently(id: ReplicaId, base: &Base) -> bool {
+    id == base.id() || base.heard_within(id, 2 * base.config().election_timeout)
+}
+
+/// Whether that member is this replica, or has sent a message within two heartbeats. The
+/// documentation of [`crate::replica::membership`] explains why this is so strict.
+fn is_responsive(id: ReplicaId, base: &Base) -> bool {
+    let just_now = 2 * base.config().heartbeat;
+    let is_contact_known = base.liveness.has_listened(base.now(), just_now);
+    id == base.id() || is_contact_known && base.heard_within(id, just_now)
+}
+
+/// Whether a silent voter may be removed: there are at least three voters, and a majority is
+/// responsive.
+fn may_remove_silent_voter(base: &Base) -> bool {
+    let view = base.view();
+    view.voters().count() > 2 && view.has_quorum(|id| is_responsive(id, base))
+}
+
+/// Whether the responsive voters are a majority of the voters without that member.
+fn has_responsive_majority_without(id: ReplicaId, base: &Base) -> bool {
+    let mut others = 0;
+    let mut responsive = 0;
+    for voter in base.view().voters().filter(|voter| voter.id != id) {
+        others += 1;
+        responsive += usize::from(is_responsive(voter.id, base));
+    }
+    2 * responsive > others
+}
+
+/// How long a replica waits until it is added again, after so many consecutive removals because it
+/// had diverged. After the first removal it does not wait.
+pub(super) fn rejoin_delay(removals: u32) -> Duration {
+    match removals {
+        0 | 1 => Duration::ZERO,
+        removals => REJOIN_DELAY_MAX.min(Duration::from_secs(1) * 2_u32.saturating_pow(removals)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_to_a_minute() {
+        let pauses: Vec<u64> = (0..9).map(|times| rejoin_delay(times).as_secs()).collect();
+        assert_eq!(pauses, [0, 0, 4, 8, 16, 32, 60, 60, 60]);
+    }
+}

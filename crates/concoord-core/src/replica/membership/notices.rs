@@ -1,0 +1,230 @@
+//! Log lines about the cluster: one for each event, at each replica that sees it.
+//!
+//! Changes of the membership are entries of the replicated log, so each replica notes them as it
+//! applies the entry ([`note_change`]). Other events, such as a lost quorum, are found by comparing:
+//! [`Notices`] remembers the situation that it noted last, and notes what has changed since.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Change, RemovalReason, View};
+use tracing::Level;
+
+use crate::replica::base::Base;
+use crate::replica::readiness::MissingVoters;
+
+/// Ticks between two comparisons. Shorter events are not logged.
+const COMPARE_TICKS: u64 = 10;
+
+/// Something that an operator reads about in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Notice {
+    NewLeader(Address, u64),
+    QuorumLost(MissingVoters),
+    QuorumRegained,
+    /// The leader has lost contact with that member.
+    ContactLost(Address),
+    /// The leader has contact with that member again.
+    ContactRegained(Address),
+    Joined(Address),
+    /// A replica joined at the address of a removed member.
+    Rejoined(Address),
+    Removed(Address, RemovalReason),
+    /// A member has moved from the first address to the second.
+    Moved(Address, Address),
+    VersionRaised(Version),
+}
+
+impl Notice {
+    const fn level(&self) -> Level {
+        match self {
+            Self::QuorumLost(_) => Level::ERROR,
+            Self::ContactLost(_)
+            | Self::Removed(
+                _,
+                RemovalReason::Silent | RemovalReason::Died | RemovalReason::Diverged,
+            ) => Level::WARN,
+            Self::NewLeader(..)
+            | Self::QuorumRegained
+            | Self::ContactRegained(_)
+            | Self::Joined(_)
+            | Self::Rejoined(_)
+            | Self::Moved(..)
+            | Self::VersionRaised(_)
+            | Self::Removed(..) => Level::INFO,
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NewLeader(address, term) => write!(f, "new leader: {address} (term {term})"),
+            Self::QuorumLost(missing) => write!(f, "quorum lost: {missing}"),
+            Self::QuorumRegained => f.write_str("quorum regained"),
+            Self::ContactLost(address) => write!(f, "lost contact with {address}"),
+            Self::ContactRegained(address) => write!(f, "regained contact with {address}"),
+            Self::Joined(address) => write!(f, "{address} joined the cluster"),
+            Self::Rejoined(address) => write!(f, "{address} rejoined the cluster"),
+            Self::Removed(address, reason) => write!(f, "{address} was removed: {reason}"),
+            Self::Moved(from, to) => write!(f, "{from} moved to {to}"),
+            Self::VersionRaised(version) => write!(f, "raised the cluster version to {version}"),
+        }
+    }
+}
+
+/// The state of the cluster as this replica sees it now.
+#[derive(Clone, Debug, Default)]
+struct Situation {
+    /// The leader and its term.
+    leader: Option<(Address, u64)>,
+    /// The missing replicas, if there is no quorum.
+    missing: Option<MissingVoters>,
+    /// Only at the leader: members with which it has contact.
+    heard: BTreeSet<Address>,
+    /// Only at the leader: members with which it has no contact.
+    silent: BTreeSet<Address>,
+}
+
+/// The situation that was noted last.
+#[derive(Default)]
+pub(super) struct Notices {
+    leader: Option<(Address, u64)>,
+    lacks_quorum: bool,
+    silent: BTreeSet<Address>,
+}
+
+impl Notices {
+    /// Notes what has changed since the last comparison.
+    pub(super) fn tick(&mut self, base: &mut Base) {
+        if base.clock.is_every(COMPARE_TICKS) {
+            for notice in self.compare(situation(base)) {
+                base.note(notice.level(), notice.to_string());
+            }
+        }
+    }
+
+    fn compare(&mut self, now: Situation) -> Vec<Notice> {
+        let Situation { leader, missing, heard, silent } = now;
+        let mut news = Vec::new();
+        if leader != self.leader
+            && let Some((address, term)) = leader.clone()
+        {
+            self.leader.clone_from(&leader);
+            news.push(Notice::NewLeader(address, term));
+        }
+        match missing {
+            Some(missing) if !self.lacks_quorum => {
+                self.lacks_quorum = true;
+                news.push(Notice::QuorumLost(missing));
+            }
+            // Contact with a majority is not enough: it must elect a leader first.
+            None if leader.is_some() && self.lacks_quorum => {
+                self.lacks_quorum = false;
+                news.push(Notice::QuorumRegained);
+            }
+            Some(_) | None => {}
+        }
+        news.extend(silent.difference(&self.silent).cloned().map(Notice::ContactLost));
+        news.extend(self.silent.intersection(&heard).cloned().map(Notice::ContactRegained));
+        self.silent = silent;
+        news
+    }
+}
+
+fn situation(base: &Base) -> Situation {
+    let me = base.id();
+    let view = base.view();
+    let silence = base.config().election_timeout;
+    let leader = base.consensus.leader().filter(|id| *id == me || base.is_reachable(*id));
+    // Followers exchange no messages, so all seem silent at first when the leader is lost. Report
+    // missing voters only after there was time for an election.
+    let is_electing = base.liveness.last_leader_contact() + 3 * silence >= base.now();
+    let mut situation = Situation {
+        leader: leader
+            .and_then(|id| view.member(id))
+            .map(|leader| (leader.address.clone(), base.consensus.term())),
+        missing: if leader.is_some() || is_electing { None } else { base.missing_voters() },
+        ..Situation::default()
+    };
+    if base.consensus.is_leader() {
+        for (member, _) in view.members.iter().filter(|(member, _)| member.id != me) {
+            if base.heard_within(member.id, 2 * silence) {
+                situation.heard.insert(member.address.clone());
+            } else {
+                situation.silent.insert(member.address.clone());
+            }
+        }
+    }
+    situation
+}
+
+/// Notes a change of the membership before it is applied to the view.
+pub(super) fn note_change(change: &Change, base: &mut Base) {
+    if let Some(notice) = notice_of(base.view(), change) {
+        base.note(notice.level(), notice.to_string());
+    }
+}
+
+fn notice_of(view: &View, change: &Change) -> Option<Notice> {
+    match change {
+        Change::Add(member) => {
+            let address = member.address.clone();
+            let is_back = view.removed_unreplaced().any(|removed| removed.address == address);
+            Some(if is_back { Notice::Rejoined(address) } else { Notice::Joined(address) })
+        }
+        Change::Remove { id, reason, .. } => {
+            view.member(*id).map(|member| Notice::Removed(member.address.clone(), *reason))
+        }
+        Change::Promote(_) => None,
+        Change::Update(new) => {
+            let old = view.member(new.id).filter(|old| old.address != new.address)?;
+            Some(Notice::Moved(old.address.clone(), new.address.clone()))
+        }
+        Change::RaiseVersion(version) => Some(Notice::VersionRaised(*version)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(number: u16) -> Address {
+        ([127, 0, 0, 1], number).into()
+    }
+
+    #[test]
+    fn each_event_is_noted_once() {
+        let mut notices = Notices::default();
+        let calm = Situation {
+            leader: Some((address(1), 2)),
+            heard: [address(2)].into(),
+            ..Situation::default()
+        };
+        assert_eq!(notices.compare(calm.clone()), [Notice::NewLeader(address(1), 2)]);
+        assert_eq!(notices.compare(calm.clone()), []);
+
+        let silent =
+            Situation { heard: BTreeSet::new(), silent: [address(2)].into(), ..calm.clone() };
+        assert_eq!(notices.compare(silent.clone()), [Notice::ContactLost(address(2))]);
+        assert_eq!(notices.compare(silent), []);
+        assert_eq!(notices.compare(calm.clone()), [Notice::ContactRegained(address(2))]);
+
+        let missing = MissingVoters { voters: 3, silent: vec![address(2), address(3)] };
+        let no_quorum = Situation { missing: Some(missing.clone()), ..Situation::default() };
+        assert_eq!(notices.compare(no_quorum.clone()), [Notice::QuorumLost(missing)]);
+        assert_eq!(notices.compare(no_quorum), []);
+        assert_eq!(notices.compare(Situation::default()), [], "there is no leader yet");
+        assert_eq!(notices.compare(calm), [Notice::QuorumRegained]);
+    }
+
+    #[test]
+    fn contact_with_a_removed_member_is_not_regained() {
+        let mut notices = Notices::default();
+        let silent = Situation { silent: [address(2)].into(), ..Situation::default() };
+        assert_eq!(notices.compare(silent), [Notice::ContactLost(address(2))]);
+        assert_eq!(notices.compare(Situation::default()), []);
+    }
+}

@@ -1,0 +1,245 @@
+//! Connections between replicas: the hello, its answer, and the messages.
+//!
+//! Each replica connects to each other one, and sends its messages on its own connection. A hello
+//! contains the id of the sender's view. The receiver compares it with its own view
+//! ([`check_hello`]):
+//!
+//! - It accepts a replica that has no view yet, and one with a compatible view.
+//! - It answers [`Welcome::Removed`] to a removed replica, and to one with an earlier recovery
+//!   epoch. That replica deletes its state and joins again.
+//! - It refuses a replica of another cluster, of another fork, with another default class, or
+//!   without support for the cluster version.
+//!
+//! A replica without `-b` that is started again after a crash would start a second cluster. So
+//! members greet the addresses of removed members, and such a replica joins the cluster that greets
+//! it ([`follows_greeting`]).
+
+use concoord_protocol::message::{PeerHello, Purpose, Welcome};
+use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
+use tracing::Level;
+
+use super::founding::is_empty_founder;
+use crate::replica::base::{Base, Phase};
+use crate::replica::readiness::{NotReady, text};
+
+/// What [`check_hello`] must know besides the view.
+pub(super) struct HelloFacts<'a> {
+    /// The cluster that this replica is joining, once a peer has named it.
+    pub(super) joins: Option<&'a ViewId>,
+    /// The sender was removed. It must not learn of that before the removal is persisted.
+    pub(super) is_removal_unpersisted: bool,
+    /// Why this replica answers no calls.
+    pub(super) not_ready: Option<NotReady>,
+}
+
+/// Returns the hello for a connection of that purpose.
+pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
+    PeerHello {
+        member: base.config().member.clone(),
+        view_id: base.joined_view().map(View::id),
+        class: base.machine.interface().class.clone(),
+        fingerprint: base.machine.code().fingerprint.clone(),
+        purpose,
+    }
+}
+
+/// Decides whether to accept a peer.
+pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
+    let me = &base.config().member;
+    if let Some(refusal) = refuse_other_class(hello, base) {
+        return refusal;
+    }
+    if hello.member.id == me.id {
+        // A name in `-b` may resolve to all replicas, including this one.
+        return Welcome::NotYet("that is this replica itself".into());
+    }
+    if let Some(answer) = check_founding(hello, facts.joins, base) {
+        return answer;
+    }
+    if let Some(view) = base.joined_view()
+        && hello.view_id.is_none_or(|theirs| theirs.cluster == view.cluster)
+        && hello.member.versions.check(view.version).is_err()
+    {
+        return Welcome::Unsupported(view.version);
+    }
+    if base.consensus.is_going_solo() {
+        return Welcome::NotYet("this replica is about to continue alone".into());
+    }
+    match (base.joined_view(), hello.view_id) {
+        (None, Some(theirs)) if base.phase() == Phase::Joining => {
+            match joins_other_cluster(facts.joins, &theirs) {
+                Some(cluster) => {
+                    Welcome::Refused(format!("this replica is joining another cluster, {cluster}"))
+                }
+                None => accept(base),
+            }
+        }
+        (None, _) => Welcome::NotYet(text(facts.not_ready)),
+        // The peer joins.
+        (Some(view), None) => accept_new_replica(hello, view, base),
+        (Some(view), Some(theirs)) if theirs.is_fork_of(&view.id()) => Welcome::Refused(format!(
+            "{} and {} belong to different forks of cluster {}, which can't be merged: stop \
+                 the replicas of one fork, and start them again with -b to join the other",
+            me.address, hello.member.address, view.cluster
+        )),
+        (Some(view), Some(theirs)) if view.cluster == theirs.cluster => {
+            check_member(hello, &theirs, facts.is_removal_unpersisted, view, base)
+        }
+        (Some(_), Some(_)) if is_untouched(base) => {
+            Welcome::NotYet("this replica joins the cluster that greets it".into())
+        }
+        (Some(view), Some(theirs)) => {
+            let others = view.members.len() - 1;
+            let why = if others > 0 {
+                format!("with {others} other members")
+            } else if base.machine.state.sessions.opened() > 0 {
+                "and clients have used it".into()
+            } else {
+                "which continued alone".into()
+            };
+            let own = view.cluster;
+            let other = theirs.cluster;
+            Welcome::Refused(format!("this is cluster {own}, not {other}, {why}"))
+        }
+    }
+}
+
+/// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.
+fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Option<Welcome> {
+    let config = base.config();
+    let me = &config.member;
+    let ours = base.joined_view().map(View::id).or_else(|| joins.copied());
+    // A view id has a creator only while its cluster is provisional.
+    let must_wait = match (ours, hello.view_id) {
+        (None, None) if base.phase() == Phase::Joining && is_empty_founder(joins, base) => {
+            let address = me.address.clone();
+            return Some(Welcome::Empty { address, founders: config.founders.clone() });
+        }
+        // A learner or a witness always waits, also for a cluster that is not founded yet.
+        (None, None) if base.phase() == Phase::Joining && !me.learner && !me.witness => {
+            return Some(Welcome::AwaitsCluster);
+        }
+        (None, None) => false,
+        // Only founders join a provisional cluster, and only through its creator.
+        (None, Some(theirs)) => theirs.creator.is_some_and(|id| id != hello.member.id),
+        (Some(ours), None) => ours.creator.is_some_and(|id| {
+            id != base.id() || !base.view().founders.contains(&hello.member.address)
+        }),
+        (Some(ours), Some(theirs)) if ours.cluster == theirs.cluster => false,
+        (Some(ours), Some(theirs)) => match base.joined_view() {
+            // The peer must abandon its provisional cluster, and join this one.
+            Some(view) if !view.is_provisional() && theirs.creator.is_some() => {
+                return Some(Welcome::Removed(view.clone()));
+            }
+            _ => ours.creator.or(theirs.creator).is_some(),
+        },
+    };
+    must_wait.then(|| Welcome::NotYet(NotReady::Founding.to_string()))
+}
+
+fn accept(base: &Base) -> Welcome {
+    Welcome::Peer {
+        member: base.config().member.clone(),
+        view: base.joined_view().cloned(),
+        code: None,
+    }
+}
+
+/// Accepts a replica that joins, and sends it the cluster's code if it needs that.
+fn accept_new_replica(hello: &PeerHello, view: &View, base: &Base) -> Welcome {
+    let code = base.machine.code();
+    let is_needed =
+        base.machine.has_worker() && !hello.member.witness && hello.fingerprint != code.fingerprint;
+    Welcome::Peer {
+        member: base.config().member.clone(),
+        view: Some(view.clone()),
+        code: is_needed.then(|| code.clone()),
+    }
+}
+
+/// Decides whether to accept a peer of the same cluster and fork. `theirs` identifies its view,
+/// `view` is that of this replica.
+fn check_member(
+    hello: &PeerHello,
+    theirs: &ViewId,
+    is_removal_unpersisted: bool,
+    view: &View,
+    base: &Base,
+) -> Welcome {
+    if hello.purpose == Purpose::Greet {
+        return accept(base);
+    }
+    if is_removal_unpersisted {
+        return Welcome::NotYet("a change of the members is not persisted yet".into());
+    }
+    if is_left_behind(view, hello.member.id, theirs) {
+        // A replica that was removed deletes its objects, and a witness has none that could replace
+        // them.
+        if base.is_witness() {
+            return Welcome::NotYet("it was removed, as another member will confirm".into());
+        }
+        return Welcome::Removed(view.clone());
+    }
+    // That replica or a predecessor has continued alone. It will tell this one to join again.
+    if theirs.recovery_epoch > view.recovery_epoch {
+        let reason = "this replica has an old recovery epoch and is about to join again";
+        return Welcome::NotYet(reason.into());
+    }
+    accept(base)
+}
+
+/// Returns the refusal if the default objects of the two replicas have different classes.
+fn refuse_other_class(hello: &PeerHello, base: &Base) -> Option<Welcome> {
+    let class = &base.machine.interface().class;
+    if hello.class != *class {
+        return Some(Welcome::Refused(format!(
+            "this cluster hosts {class}, not {}: join it with `-o {class}`, or start a cluster for \
+             the other class without -b",
+            hello.class
+        )));
+    }
+    None
+}
+
+/// Returns the cluster that this replica is joining, if the peer does not belong to it.
+pub(super) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
+    let joins = joins?;
+    (joins.cluster != theirs.cluster || joins.is_fork_of(theirs)).then_some(joins.cluster)
+}
+
+/// Whether a replica with that view no longer belongs to the cluster: it was removed, or has an
+/// earlier recovery epoch.
+pub(super) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
+    at.recovery_epoch < view.recovery_epoch
+        || !at.is_ahead_of(&view.id()) && view.member(id).is_none()
+}
+
+/// Whether this cluster consists of this replica alone, and no client has ever used it.
+fn is_untouched(base: &Base) -> bool {
+    let view = base.view();
+    view.members.len() == 1 && view.recovery_epoch == 0 && base.machine.state.sessions.opened() == 0
+}
+
+/// Whether this replica follows the greeting of a cluster, since it has just been started or was
+/// never used.
+pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
+    let is_fresh = match base.phase() {
+        // A replica that restores a backup starts a new cluster.
+        Phase::AwaitingGreeting { .. } => base.config().restore.is_none(),
+        Phase::Joined => is_untouched(base) && !base.view().is_provisional(),
+        Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
+    };
+    is_fresh
+        && hello.member.id != base.id()
+        && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
+}
+
+/// Returns the log level for a refused peer. A fork of the same cluster is an error.
+pub(super) fn refusal_level(theirs: Option<ViewId>, base: &Base) -> Level {
+    let ours = base.joined_view().map(View::id);
+    if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.is_fork_of(&theirs)) {
+        Level::ERROR
+    } else {
+        Level::WARN
+    }
+}

@@ -1,0 +1,162 @@
+//! Why a replica answers no calls, or should not lead.
+//!
+//! Components decide by these values. They become text when an operator or a client reads them.
+
+use std::fmt;
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::error::ExternalError;
+
+use crate::peer::HealthProblem;
+
+/// Why a replica answers no calls now. [`Health`](crate::replica::health::Health) finds out. Other components
+/// get it as `not_ready`; `None` means that calls are answered.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum NotReady {
+    Starting,
+    Joining,
+    /// The cluster is provisional.
+    Founding,
+    Stopping,
+    /// A witness that will vote once two replicas with objects do.
+    SpareWitness,
+    CatchingUp,
+    NoMember,
+    Unhealthy(Problem),
+    WitnessLeads(LeadingWitness),
+    /// The commit index has not advanced for this time, since these voters accept no entries.
+    StuckLog(Duration, Vec<Address>),
+    /// This leader has not committed an entry of its term.
+    NewLeader,
+    Electing,
+    NoQuorum(MissingVoters),
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Starting => "the replica is starting",
+            Self::Joining => "the replica is joining its cluster",
+            Self::Founding => "the new cluster waits for a majority of the replicas in -b",
+            Self::Stopping => "the replica is stopping",
+            Self::SpareWitness => "the witness will vote once two replicas with objects do",
+            Self::CatchingUp => "the replica is catching up with its cluster",
+            Self::NoMember => "the replica is no longer a member",
+            Self::NewLeader => "the replica has just become the leader",
+            Self::Electing => "no leader at the moment, the replicas are electing one",
+            Self::Unhealthy(problem) => return problem.fmt(f),
+            Self::WitnessLeads(witness) => return witness.fmt(f),
+            Self::StuckLog(taken, lacking) => {
+                return write!(
+                    f,
+                    "no entry was committed for {:.0} s: {} did not accept the log",
+                    taken.as_secs_f64(),
+                    list(lacking)
+                );
+            }
+            Self::NoQuorum(missing) => return write!(f, "no quorum: {missing}"),
+        })
+    }
+}
+
+/// A problem of this replica.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Problem {
+    /// Its objects have diverged. The text names the first difference, as in ` at entry 23, a call
+    /// of a.B.c`, or is empty.
+    Diverged(String),
+    /// No worker can be started, for this reason.
+    NoWorker(ExternalError),
+    /// The disk has not confirmed a write for this time.
+    SlowDisk(Duration),
+    /// The worker has had the same work for this time.
+    SlowWorker(Duration),
+}
+
+impl Problem {
+    /// Returns the problem as the other replicas learn it.
+    pub(crate) const fn kind(&self) -> HealthProblem {
+        match self {
+            Self::Diverged(_) => HealthProblem::Diverged,
+            Self::NoWorker(_) => HealthProblem::NoWorker,
+            Self::SlowDisk(_) | Self::SlowWorker(_) => HealthProblem::Slow,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Diverged(first) => {
+                write!(f, "objects diverged from the other replicas{first}")
+            }
+            Self::NoWorker(reason) => write!(f, "the object has no worker: {reason}"),
+            Self::SlowDisk(taken) => {
+                write!(f, "the disk has not confirmed a write for {:.1} s", taken.as_secs_f64())
+            }
+            Self::SlowWorker(taken) => {
+                write!(f, "the worker is {:.0} s behind", taken.as_secs_f64())
+            }
+        }
+    }
+}
+
+/// The voters that are missing for a quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MissingVoters {
+    /// The number of voters.
+    pub(crate) voters: usize,
+    /// Those that can't be reached.
+    pub(crate) silent: Vec<Address>,
+}
+
+impl fmt::Display for MissingVoters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { voters, silent } = self;
+        let needed = voters / 2 + 1 + silent.len() - voters;
+        write!(
+            f,
+            "{} of {voters} replicas can't be reached ({}); calls continue when {needed} of them \
+             can. If they have lost their data, run `concoord force-solo`",
+            silent.len(),
+            list(silent)
+        )
+    }
+}
+
+/// A witness that leads until a replica with objects can.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LeadingWitness {
+    pub(crate) address: Address,
+    /// Replicas with objects that can't be reached.
+    pub(crate) silent: Vec<Address>,
+    /// Replicas with objects that lack entries which the witness has deleted.
+    pub(crate) left_behind: Vec<Address>,
+}
+
+impl fmt::Display for LeadingWitness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { address, silent, left_behind } = self;
+        write!(f, "the witness at {address} leads until a replica with objects has caught up")?;
+        let mut separator = ": ";
+        for silent in silent {
+            write!(f, "{separator}{silent} can't be reached")?;
+            separator = ", ";
+        }
+        for left_behind in left_behind {
+            write!(f, "{separator}{left_behind} lacks entries that this witness has deleted")?;
+            separator = ", ";
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn list(addresses: &[Address]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the text of a reason; an empty one if there is none.
+pub(crate) fn text(reason: Option<impl fmt::Display>) -> String {
+    reason.map_or_else(String::new, |reason| reason.to_string())
+}

@@ -1,0 +1,127 @@
+//! The commands that wait to be proposed or forwarded, in the order of their arrival.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::limits::{ENTRY_FULL_BYTES, FORWARDED_WAITING_BYTES_MAX};
+use concoord_protocol::view::ReplicaId;
+
+use crate::format::entry::Command;
+
+#[derive(Default)]
+pub(super) struct ProposalQueue {
+    waiting: VecDeque<Queued>,
+    /// Bytes of the commands that each other replica has forwarded.
+    received: BTreeMap<ReplicaId, usize>,
+    /// The connections for which the queue opens a session.
+    opens: BTreeSet<(ReplicaId, ConnectionId)>,
+    /// The number of [`Command::Expire`] in the queue.
+    expirations: usize,
+}
+
+struct Queued {
+    /// `PendingRequests` shares the commands of clients.
+    command: Arc<Command>,
+    /// The replica that has forwarded the command; `None` for commands of this replica.
+    from: Option<ReplicaId>,
+}
+
+impl ProposalQueue {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Command> {
+        self.waiting.iter().map(|queued| &*queued.command)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) const fn has_expirations(&self) -> bool {
+        self.expirations > 0
+    }
+
+    /// Whether the queue fills an entry.
+    pub(super) fn fills_entry(&self) -> bool {
+        let mut sizes = self.iter().map(Command::size);
+        sizes.try_fold(0, |sum, size| (sum < ENTRY_FULL_BYTES).then_some(sum + size)).is_none()
+    }
+
+    pub(super) fn push(&mut self, command: impl Into<Arc<Command>>) {
+        let command = command.into();
+        if self.register(&command) {
+            self.waiting.push_back(Queued { command, from: None });
+        }
+    }
+
+    pub(super) fn push_first(&mut self, command: impl Into<Arc<Command>>) {
+        let command = command.into();
+        if self.register(&command) {
+            self.waiting.push_front(Queued { command, from: None });
+        }
+    }
+
+    /// Adds a forwarded command. Drops it if that replica already has too many here: it forwards
+    /// the command again.
+    pub(super) fn push_forwarded(&mut self, from: ReplicaId, command: Command) {
+        let bytes = self.received.get(&from).copied().unwrap_or_default();
+        if bytes < FORWARDED_WAITING_BYTES_MAX && self.register(&command) {
+            self.received.insert(from, bytes + command.size());
+            self.waiting.push_back(Queued { command: command.into(), from: Some(from) });
+        }
+    }
+
+    /// Removes the first commands and passes each to `handle`.
+    pub(super) fn take(&mut self, commands: usize, mut handle: impl FnMut(Arc<Command>)) {
+        for _ in 0..commands {
+            let Some(Queued { command, from }) = self.waiting.pop_front() else { break };
+            self.unregister(&command);
+            if let Some(from) = from
+                && let Some(bytes) = self.received.get_mut(&from)
+            {
+                *bytes -= command.size();
+            }
+            handle(command);
+        }
+        self.received.retain(|_, bytes| *bytes > 0);
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Removes commands of this replica, unless `stays` returns true. Forwarded commands stay.
+    pub(super) fn retain_own(&mut self, mut stays: impl FnMut(&Command) -> bool) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|Queued { command, from }| {
+            let stays = from.is_some() || stays(command);
+            if !stays {
+                self.unregister(command);
+            }
+            stays
+        });
+        self.waiting = waiting;
+    }
+
+    /// Counts a command. Returns false if the queue already opens a session for that connection: a
+    /// second one would be superfluous.
+    fn register(&mut self, command: &Command) -> bool {
+        self.expirations += usize::from(matches!(command, Command::Expire(_)));
+        let Command::Open(replica, connection, _) = command else { return true };
+        self.opens.insert((*replica, *connection))
+    }
+
+    fn unregister(&mut self, command: &Command) {
+        self.expirations -= usize::from(matches!(command, Command::Expire(_)));
+        if let Command::Open(replica, connection, _) = command {
+            self.opens.remove(&(*replica, *connection));
+        }
+    }
+}
+
+impl<C: Into<Arc<Command>>> Extend<C> for ProposalQueue {
+    fn extend<T: IntoIterator<Item = C>>(&mut self, commands: T) {
+        for command in commands {
+            self.push(command);
+        }
+    }
+}

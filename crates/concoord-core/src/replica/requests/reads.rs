@@ -1,0 +1,190 @@
+//! Reads: calls that only read, and how they bypass the log.
+//!
+//! Such a call runs on the replica that the client is connected to. The result must be
+//! linearizable: it contains every call that was answered before the read was sent. Raft solves
+//! this with a *read index* (Raft thesis, section 6.4):
+//!
+//! 1. The replica collects the reads of a turn and requests one read index for all of them.
+//! 2. The leader notes its commit index, confirms by a round of heartbeats that it still leads, and
+//!    returns the index.
+//! 3. The replica waits until it has applied this index. Then the reads run on its own state, those
+//!    of hosted objects in the worker.
+//!
+//! If no read index arrives within [`INDEX_TIMEOUT`], or there is a new leader, the replica
+//! requests another one.
+//!
+//! Keep-alives and backups use the same path: a keep-alive confirms that the session is open, and a
+//! backup must contain all answered calls.
+//!
+//! # Examples
+//!
+//! `tests/golden` shows these cases message by message:
+//!
+//! - `read_index.txt`: a read at a follower
+//! - `read_partitioned_leader.txt`: a read at a leader that is cut off
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use concoord_protocol::call::{Call, ConnectionId, SessionId};
+use concoord_protocol::limits::HOSTED_READS_BYTES_MAX;
+use concoord_protocol::message::HostedCall;
+
+use crate::machine::Machine;
+
+/// Time after which a replica requests a read index again. It checks this every `CHECK_TICKS`.
+const INDEX_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Approximate memory of a read besides its arguments.
+const READ_BYTES: usize = 256;
+
+/// The reads that have not been answered.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// Reads for which no index was requested yet.
+    queued: Vec<Read>,
+    /// The tick in which the last index was requested.
+    last_request_tick: u64,
+    /// Reads that wait for their index, by the number of the request, with its time.
+    unconfirmed: BTreeMap<u64, (Duration, Vec<Read>)>,
+    /// Reads that run once this index is applied.
+    confirmed: BTreeMap<u64, Vec<Read>>,
+    /// Reads that wait until the worker has capacity.
+    waiting: VecDeque<(ConnectionId, Call)>,
+    /// Reads in the worker, by their number there. They stay if their client disconnects.
+    hosted: BTreeMap<u64, HostedRead>,
+    hosted_bytes: usize,
+}
+
+pub(super) struct Read {
+    pub(super) connection: ConnectionId,
+    pub(super) kind: ReadKind,
+}
+
+pub(super) enum ReadKind {
+    Call(Call),
+    /// Asks whether the session is open.
+    KeepAlive(SessionId),
+    Backup,
+}
+
+impl ReadKind {
+    /// Returns the session whose client sent this, and so is active.
+    pub(super) const fn session(&self) -> Option<SessionId> {
+        match self {
+            Self::Call(call) => Some(call.session),
+            Self::KeepAlive(session) => Some(*session),
+            Self::Backup => None,
+        }
+    }
+}
+
+/// A read in the worker.
+pub(super) struct HostedRead {
+    pub(super) connection: ConnectionId,
+    pub(super) sequence: u64,
+    /// Bytes of the arguments.
+    pub(super) bytes: usize,
+}
+
+impl Reads {
+    pub(super) fn push(&mut self, connection: ConnectionId, kind: ReadKind) {
+        self.queued.push(Read { connection, kind });
+    }
+
+    /// Whether a read index must be requested now. For keep-alives alone that happens at most once
+    /// per tick.
+    pub(super) fn needs_index(&self, ticks: u64) -> bool {
+        if self.last_request_tick != ticks {
+            return !self.queued.is_empty();
+        }
+        self.queued.iter().any(|read| !matches!(read.kind, ReadKind::KeepAlive(_)))
+    }
+
+    /// Takes the reads for which a read index is requested now.
+    pub(super) fn take_queued(&mut self, ticks: u64) -> Vec<Read> {
+        self.last_request_tick = ticks;
+        std::mem::take(&mut self.queued)
+    }
+
+    /// These reads wait for the read index with that request number.
+    pub(super) fn await_index(&mut self, number: u64, now: Duration, reads: Vec<Read>) {
+        self.unconfirmed.insert(number, (now, reads));
+    }
+
+    /// There is a new leader: requests the index again.
+    pub(super) fn resubmit_all(&mut self) {
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        self.queued.extend(unconfirmed.into_values().flat_map(|(_, reads)| reads));
+    }
+
+    pub(super) fn requeue_overdue(&mut self, now: Duration) {
+        let overdue =
+            self.unconfirmed.extract_if(.., |_, (since, _)| *since + INDEX_TIMEOUT <= now);
+        self.queued.extend(overdue.flat_map(|(_, (_, reads))| reads));
+    }
+
+    /// These requests got their read index.
+    pub(super) fn confirm(&mut self, confirmed: Vec<(u64, u64)>) {
+        for (number, index) in confirmed {
+            if let Some((_, reads)) = self.unconfirmed.remove(&number) {
+                self.confirmed.entry(index).or_default().extend(reads);
+            }
+        }
+    }
+
+    /// Takes reads whose index is applied.
+    pub(super) fn take_confirmed(&mut self, applied: u64) -> Option<Vec<Read>> {
+        let due = self.confirmed.first_entry().filter(|due| *due.key() <= applied)?;
+        Some(due.remove())
+    }
+
+    /// The worker must run this read.
+    pub(super) fn host(&mut self, connection: ConnectionId, call: Call) {
+        self.waiting.push_back((connection, call));
+    }
+
+    /// Takes the reads that the worker must run now, up to its limit.
+    pub(super) fn take_hosted(&mut self, machine: &mut Machine) -> Vec<HostedCall> {
+        let mut calls = Vec::new();
+        // Reads wait during an upgrade, since they must see the effects of the deferred calls.
+        while machine.pending_upgrade().is_none()
+            && self.hosted_bytes < HOSTED_READS_BYTES_MAX
+            && let Some((connection, call)) = self.waiting.pop_front()
+        {
+            let number = machine.next_number();
+            let bytes = call.arguments.len();
+            self.hosted_bytes += bytes + READ_BYTES;
+            self.hosted.insert(number, HostedRead { connection, sequence: call.sequence, bytes });
+            calls.push(HostedCall {
+                number,
+                call: call.id(),
+                thread: call.thread,
+                object: machine.normalize(&call.object),
+                method: call.method,
+                arguments: call.arguments,
+            });
+        }
+        calls
+    }
+
+    /// The worker has run the read with that number. Returns `None` if no read has this number.
+    pub(super) fn hosted_ended(&mut self, number: u64) -> Option<HostedRead> {
+        let read = self.hosted.remove(&number)?;
+        self.hosted_bytes -= read.bytes + READ_BYTES;
+        Some(read)
+    }
+
+    /// Returns the first read that the worker has not answered.
+    pub(super) fn oldest_hosted(&self) -> Option<u64> {
+        self.hosted.first_key_value().map(|(number, _)| *number)
+    }
+
+    pub(super) fn disconnected(&mut self, connection: ConnectionId) {
+        let unconfirmed = self.unconfirmed.values_mut().map(|(_, reads)| reads);
+        for reads in unconfirmed.chain(self.confirmed.values_mut()).chain([&mut self.queued]) {
+            reads.retain(|read| read.connection != connection);
+        }
+        self.waiting.retain(|(waiting, _)| *waiting != connection);
+    }
+}

@@ -1,0 +1,141 @@
+//! The liveness of sessions.
+//!
+//! The leader expires a session whose client has been silent for the session timeout:
+//!
+//! 1. Each replica collects the sessions whose clients were active, and reports them to the leader
+//!    ([`PeerMessage::ActiveSessions`](crate::peer::PeerMessage::ActiveSessions)).
+//! 2. The leader records the last contact with each session. It proposes
+//!    [`Command::Expire`](crate::format::entry::Command::Expire) for silent ones.
+//! 3. A new leader does not know these times, so it starts to count at zero.
+//!
+//! A client that gets an answer to a keep-alive relies on its session for the whole timeout, from
+//! the time when it sent the request. So the replica reports the session to the leader before it
+//! requests the read index for the answer.
+//!
+//! # Contested expirations
+//!
+//! A client may become active while the expiration of its session is already in the log. The session
+//! then ends nevertheless. So the leader confirms no read index until that entry is applied, and no
+//! keep-alive confirms a session that is about to end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use concoord_protocol::call::{ConnectionId, SessionId};
+
+#[derive(Default)]
+pub(super) struct SessionActivity {
+    /// The connection that each session was last active on.
+    connections: BTreeMap<SessionId, ConnectionId>,
+    /// Sessions that were active here and are not reported to the leader yet.
+    unreported: BTreeSet<SessionId>,
+    /// The last contact with each session, as far as this replica knows. Only a leader acts on it.
+    last_contact: BTreeMap<SessionId, Duration>,
+    /// Sessions whose expiration this leader has proposed, each with an index at or after that
+    /// entry.
+    expiring: BTreeMap<SessionId, u64>,
+    /// The last entry with an expiration whose session has been active since the proposal.
+    contested_index: u64,
+}
+
+impl SessionActivity {
+    /// A client that is connected to this replica was active.
+    pub(super) fn active(&mut self, session: SessionId, connection: ConnectionId, now: Duration) {
+        self.renew(session, now);
+        self.unreported.insert(session);
+        self.connections.insert(session, connection);
+    }
+
+    /// Marks sessions that must be reported to the leader, again if they were before: that report may
+    /// have been lost.
+    pub(super) fn mark_unreported(&mut self, sessions: impl Iterator<Item = SessionId>) {
+        self.unreported.extend(sessions);
+    }
+
+    /// Takes the sessions to report to the leader.
+    pub(super) fn take_unreported(&mut self) -> Vec<SessionId> {
+        std::mem::take(&mut self.unreported).into_iter().collect()
+    }
+
+    /// Records contact with a session, here or at another replica. Unknown sessions are ignored.
+    pub(super) fn renew(&mut self, session: SessionId, now: Duration) {
+        if let Some(last_contact) = self.last_contact.get_mut(&session) {
+            *last_contact = now;
+            // The expiration is in the log already and can't be withdrawn.
+            if let Some(index) = self.expiring.get(&session) {
+                self.contested_index = self.contested_index.max(*index);
+            }
+        }
+    }
+
+    pub(super) fn opened(&mut self, session: SessionId, now: Duration) {
+        self.last_contact.insert(session, now);
+    }
+
+    pub(super) fn opened_here(&mut self, session: SessionId, connection: ConnectionId) {
+        self.connections.insert(session, connection);
+    }
+
+    /// Forgets an ended session. Returns the connection that it was last active on.
+    pub(super) fn ended(&mut self, session: SessionId) -> Option<ConnectionId> {
+        self.last_contact.remove(&session);
+        self.expiring.remove(&session);
+        self.connections.remove(&session)
+    }
+
+    pub(super) fn disconnected(&mut self, connection: ConnectionId) {
+        self.connections.retain(|_, seen| *seen != connection);
+    }
+
+    /// Returns the sessions that were last active on this connection.
+    pub(super) fn on(&self, connection: ConnectionId) -> Vec<SessionId> {
+        let seen = self.connections.iter().filter(|(_, seen)| **seen == connection);
+        seen.map(|(session, _)| *session).collect()
+    }
+
+    /// Starts to count the silence of all sessions now. A new leader does not know when they were
+    /// active. One that was paused does not know either, so any of them may be active whose
+    /// expiration it has proposed.
+    pub(super) fn reset(&mut self, sessions: impl Iterator<Item = SessionId>, now: Duration) {
+        self.last_contact = sessions.map(|session| (session, now)).collect();
+        self.contested_index = self.expiring.values().copied().fold(self.contested_index, u64::max);
+    }
+
+    /// Whether the last contact with that session was before `since`.
+    pub(super) fn is_silent(&self, session: SessionId, since: Duration) -> bool {
+        self.last_contact.get(&session).is_none_or(|last_contact| *last_contact < since)
+    }
+
+    /// At the leader: returns the sessions that have been silent since then and are not expiring.
+    /// `applied` is the last applied entry.
+    pub(super) fn silent(&mut self, since: Duration, applied: u64) -> Vec<SessionId> {
+        self.expiring.retain(|_, index| *index > applied);
+        let silent = self.last_contact.iter().filter(|(session, last_contact)| {
+            **last_contact < since && !self.expiring.contains_key(session)
+        });
+        silent.map(|(session, _)| *session).collect()
+    }
+
+    /// Whether the log contains an unapplied expiration of that session.
+    pub(super) fn is_expiring(&self, session: SessionId) -> bool {
+        self.expiring.contains_key(&session)
+    }
+
+    /// This leader has proposed the expiration of that session, in an entry up to `index`.
+    pub(super) fn expire(&mut self, session: SessionId, index: u64) {
+        self.expiring.insert(session, index);
+    }
+
+    /// Returns the last entry with a contested expiration.
+    pub(super) const fn contested_index(&self) -> u64 {
+        self.contested_index
+    }
+
+    /// There is a new leader. It commits an entry of its own term before it confirms a read index.
+    /// The expirations that the last leader has proposed come before that entry, so they are
+    /// applied before a keep-alive is answered.
+    pub(super) fn forget_expirations(&mut self) {
+        self.expiring.clear();
+        self.contested_index = 0;
+    }
+}
