@@ -1,6 +1,6 @@
 """Compare `concoord gateway` with the JSON gateway of etcd, in alternating rounds.
 
-    cargo build --release -p concoord-server && python scripts/bench_gateway.py
+    cargo build --release -p concoord-cli && python scripts/bench_gateway.py
 
 Both have three members in memory. Needs Debian's `etcd-server` and `wrk`.
 """

@@ -76,7 +76,7 @@ def build(revision: str | None) -> Path:
     manifest = f"--manifest-path={tree / 'Cargo.toml'}"
     workspace = json.loads(run(cargo, "metadata", "--no-deps", "--format-version=1", manifest))
     ours = [f"--package={crate['name']}" for crate in workspace["packages"]]
-    for command in (["clean", "--release", *ours], ["build", "--release", "-p", "concoord-server"]):
+    for command in (["clean", "--release", *ours], ["build", "--release", "--bin", "concoord"]):
         subprocess.run([cargo, *command], cwd=tree, check=True, env=environment)
     programs.mkdir(exist_ok=True)
     shutil.copy2(target / "release" / "concoord", program)

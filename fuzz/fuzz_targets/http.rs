@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use concoord_protocol::message::Status;
-use concoord_server::http_endpoints::{HttpClient, serve};
+use concoord_server::observe::http_endpoints::{HttpClient, serve};
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};
 

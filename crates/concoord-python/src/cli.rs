@@ -10,5 +10,5 @@ use pyo3::prelude::*;
 #[pyfunction]
 #[pyo3(signature = (arguments, python, /))]
 pub(crate) fn run(py: Python<'_>, arguments: Vec<OsString>, python: PathBuf) -> u8 {
-    py.detach(|| concoord_server::cli::main(arguments, Some(python)))
+    py.detach(|| concoord_cli::main(arguments, Some(python)))
 }

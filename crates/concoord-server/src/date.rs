@@ -8,23 +8,23 @@ use jiff::Timestamp;
 const SHOWN_MS: u64 = 86_400_000;
 
 /// Returns the time in milliseconds since 1970.
-pub(crate) fn wall_ms() -> u64 {
+pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns whether the time was within the last day.
-pub(crate) fn is_recent(since_ms: u64) -> bool {
+pub fn is_recent(since_ms: u64) -> bool {
     wall_ms().saturating_sub(since_ms) < SHOWN_MS
 }
 
 /// Returns how long ago the time was: `3 min ago`.
-pub(crate) fn ago(since_ms: u64) -> String {
+pub fn ago(since_ms: u64) -> String {
     format!("{} ago", in_words(wall_ms().saturating_sub(since_ms) / 1000))
 }
 
 /// Formats a duration in one unit: `3 min`.
-pub(crate) fn in_words(seconds: u64) -> String {
+pub fn in_words(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -34,12 +34,12 @@ pub(crate) fn in_words(seconds: u64) -> String {
 }
 
 /// Formats milliseconds since 1970 as date and time in UTC: `2026-11-22T23:30:45Z`.
-pub(crate) fn utc(since_ms: u64) -> String {
+pub fn utc(since_ms: u64) -> String {
     format!("{:.0}", timestamp(since_ms))
 }
 
 /// Converts milliseconds since 1970.
-pub(crate) fn timestamp(since_ms: u64) -> Timestamp {
+pub fn timestamp(since_ms: u64) -> Timestamp {
     let since_ms = i64::try_from(since_ms).unwrap_or(i64::MAX);
     Timestamp::from_millisecond(since_ms).unwrap_or(Timestamp::MAX)
 }

@@ -14,38 +14,15 @@
 //! replicated state. The server decides only who may talk to it (`access`).
 
 mod access;
-pub mod cli;
-mod clients;
-pub mod config;
-mod connection;
-mod date;
-mod dialer;
-mod dns_publishers;
-mod driver;
-mod endpoint;
-mod escape;
+pub mod date;
 mod fail_point;
-// Public for its fuzz target.
-#[doc(hidden)]
-pub mod http_endpoints;
-mod inbox;
-mod journal;
-mod listener;
-mod local_code;
-pub mod logging;
-mod metrics;
-mod own_address;
-mod peers;
-mod process_watch;
-mod python_process;
-mod replica_handle;
-mod snapshot_transfer;
+pub mod hosting;
+pub mod net;
+pub mod node;
+pub mod observe;
 pub mod storage;
-mod task;
-mod test_clock;
-mod worker;
-mod worker_switch;
+pub mod task;
 
-pub use config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec};
-pub use driver::{RunError, run, runtime};
-pub use worker::LoadError;
+pub use hosting::worker::LoadError;
+pub use node::config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec};
+pub use node::driver::{RunError, run, runtime};

@@ -39,8 +39,9 @@ use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+pub use self::data_folder::is_unlocked;
+pub(crate) use self::data_folder::was_rebuilt;
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
-pub(crate) use self::data_folder::{is_unlocked, was_rebuilt};
 use self::discard::delete_discarded;
 use self::log_writer::{LogWriter, ToLogWriter};
 use self::recovery::FolderState;
@@ -106,7 +107,7 @@ impl StorageError {
 }
 
 /// Returns the class of the default object, if the folder belongs to a member of a cluster.
-pub(crate) fn stored_class(folder: &Path) -> Option<String> {
+pub fn stored_class(folder: &Path) -> Option<String> {
     let identity = Identity::parse(&Identity::read_text(folder).ok()?)?;
     (identity.used || !identity.rejoin.is_empty()).then_some(identity.owner.class)
 }

@@ -11,8 +11,8 @@ use concoord_protocol::message::Welcome;
 use jiff::Timestamp;
 
 use super::{AuditLog, ReplicaKeys, Source};
-use crate::connection::{Connection, ReadError, Reader};
-use crate::replica_handle::ReplicaHandle;
+use crate::net::connection::{Connection, ReadError, Reader};
+use crate::node::replica_handle::ReplicaHandle;
 
 pub(crate) struct Authenticator {
     keys: Rc<ReplicaKeys>,

@@ -9,7 +9,7 @@ use concoord_protocol::call::{
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, Request};
 
-use crate::replica_handle::ReplicaHandle;
+use crate::node::replica_handle::ReplicaHandle;
 
 /// The identity of one client connection, and the sessions that it may use.
 pub(crate) struct Authorizer {

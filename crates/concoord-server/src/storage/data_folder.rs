@@ -43,7 +43,7 @@ pub(crate) fn was_rebuilt(folder: &Path) -> bool {
 }
 
 /// Returns whether the folder has a lock file that no running replica has locked.
-pub(crate) fn is_unlocked(folder: &Path) -> bool {
+pub fn is_unlocked(folder: &Path) -> bool {
     File::open(folder.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
 }
 

@@ -1,0 +1,64 @@
+//! `concoord call`: calls a method from the shell.
+
+use std::time::Duration;
+
+use concoord::{Client, Error, Options as ClientOptions};
+use concoord_gateway::json::{AsJson, arguments, exception_to_json, to_json};
+use serde_json::json;
+
+use super::cluster_options::ClusterOptions;
+use super::exit::Failure;
+use super::locks::full_class;
+use super::output::{say_json, say_json_line};
+use super::seconds;
+
+/// Timeout for connecting. It is long enough for an election, but users don't wait too long.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct Options {
+    /// Name of the method
+    method: String,
+    /// Its arguments in JSON: an array for positional ones, an object for named ones
+    #[arg(value_name = "ARGS", default_value = "[]")]
+    arguments: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Name of the class, such as booking.Booking; built-in ones may be short, such as Lock
+    /// [default: the first object of the cluster]
+    #[arg(long)]
+    class: Option<String>,
+    /// Name of the object, which is created by its first call [default: the one without a name]
+    #[arg(long, default_value = "", hide_default_value = true)]
+    name: String,
+    /// Print the result or the exception as JSON
+    #[arg(long)]
+    json: bool,
+    /// Timeout of the call, in seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "60")]
+    timeout: Duration,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let arguments = arguments(&options.arguments).map_err(Failure::usage)?;
+    let client_options = ClientOptions {
+        timeout: options.timeout.min(CONNECT_TIMEOUT),
+        class: options.class.as_deref().map(full_class),
+        name: options.name.clone(),
+    };
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let outcome = client.call_with(&options.method, &arguments, options.timeout, &mut || false);
+    if options.json {
+        match &outcome {
+            Ok(value) => say_json(&json!({ "returned": to_json(value) })),
+            Err(Error::Raised(exception)) => {
+                say_json(&json!({ "raised": exception_to_json(exception) }))
+            }
+            Err(_) => true,
+        };
+    } else if let Ok(value) = &outcome {
+        say_json_line(&AsJson(value));
+    }
+    outcome.map(drop).map_err(Failure::from)
+}

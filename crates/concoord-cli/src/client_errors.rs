@@ -1,0 +1,69 @@
+//! Converts errors of the client library to exit codes and messages.
+
+use concoord::Error;
+use concoord_gateway::json::to_json;
+use concoord_protocol::value::{Exception, Value};
+use concoord_server::observe::escape;
+
+use super::cluster_options::UNREACHABLE_ADVICE;
+use super::exit::{Exit, Failure};
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let exit = match &error {
+            Error::Bootstrap(_) | Error::Encode(_) | Error::TooLarge { .. } => Exit::Usage,
+            Error::Unreachable { .. } => Exit::Unreachable,
+            Error::Lost { .. } => Exit::Lost,
+            Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
+            Error::Raised(_) => Exit::Raised,
+            Error::Refused(_) | Error::Denied(_) | Error::Refusal(_) => Exit::Refused,
+            Error::Decode(_) | Error::Closed => Exit::Failed,
+        };
+        let message = if let Error::Raised(exception) = &error {
+            describe(exception)
+        } else if exit == Exit::Unreachable {
+            format!("{error}; {UNREACHABLE_ADVICE}")
+        } else {
+            error.to_string()
+        };
+        // Any error may quote names and values of clients.
+        Self::new(exit, escape::line(&message))
+    }
+}
+
+/// Formats an exception in one line, like the last line of a traceback in Python.
+fn describe(exception: &Exception) -> String {
+    let name = match exception.module.as_str() {
+        "builtins" => exception.name.clone(),
+        module => format!("{module}.{}", exception.name),
+    };
+    match exception.args.as_slice() {
+        [] => name,
+        [Value::Str(message)] => format!("{name}: {message}"),
+        [one] => format!("{name}: {}", to_json(one)),
+        more => {
+            let args: Vec<String> = more.iter().map(|arg| to_json(arg).to_string()).collect();
+            format!("{name}: ({})", args.join(", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn errors_have_different_exit_codes() {
+        let raised = Failure::from(Error::Raised(Exception::builtin("KeyError", "k")));
+        assert_eq!((raised.exit, &*raised.message), (Exit::Raised, "KeyError: k"));
+        let timeout = Duration::from_secs(1);
+        let unknown = Failure::from(Error::TimedOut { timeout, reason: None });
+        assert_eq!(unknown.exit, Exit::Unknown);
+        let nobody = Failure::from(Error::Unreachable { attempts: Default::default(), timeout });
+        assert_eq!(nobody.exit, Exit::Unreachable);
+        let crashed = Failure::from(Error::Refusal(concoord::Refusal::ObjectCrashed));
+        assert_eq!(crashed.exit, Exit::Refused);
+    }
+}

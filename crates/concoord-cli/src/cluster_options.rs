@@ -1,0 +1,70 @@
+//! The options with which commands find a cluster and authenticate.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use concoord::{Bootstrap, Error};
+use concoord_auth::Credentials;
+
+/// The default of `--boot`: the address of the first replica on this host.
+pub(crate) const BOOTSTRAP: &str = "127.0.0.1:14000";
+
+/// What the user can do if no replica answers.
+pub(crate) const UNREACHABLE_ADVICE: &str =
+    "name other replicas with -b HOST:PORT, or start a local cluster with `concoord dev`";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ClusterOptions {
+    /// address:port of a replica, or several separated by commas, or their domain name
+    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP, global = true)]
+    boot: String,
+    #[command(flatten)]
+    key: KeyOption,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeyOption {
+    /// File with the cluster key, or with a client's token [default: $CONCOORD_KEY_FILE, or
+    /// ~/.config/concoord/keys]
+    #[arg(long, value_name = "FILE", global = true)]
+    key: Option<PathBuf>,
+}
+
+impl ClusterOptions {
+    /// Returns both options as the client library takes them.
+    pub(crate) fn bootstrap(&self) -> String {
+        match &self.key.key {
+            Some(path) => with_key(&self.boot, path),
+            None => self.boot.clone(),
+        }
+    }
+
+    /// Returns where the key or token is.
+    pub(crate) fn credentials(&self) -> Result<Credentials, Error> {
+        Ok(self.bootstrap().parse::<Bootstrap>()?.credentials().clone())
+    }
+}
+
+impl KeyOption {
+    pub(crate) const fn is_given(&self) -> bool {
+        self.key.is_some()
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        Credentials::find(self.key.as_deref())
+    }
+}
+
+/// Adds the option `key` to a bootstrap.
+pub(crate) fn with_key(boot: &str, path: &Path) -> String {
+    let separator = if boot.contains('?') { '&' } else { '?' };
+    format!("{boot}{separator}key={}", path.display())
+}
+
+/// Returns the bootstrap of one replica, with the options of `boot`.
+pub(crate) fn with_address(boot: &str, address: &impl Display) -> String {
+    match boot.split_once('?') {
+        Some((_, options)) => format!("{address}?{options}"),
+        None => address.to_string(),
+    }
+}

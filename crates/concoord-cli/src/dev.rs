@@ -1,0 +1,254 @@
+//! `concoord dev`: three replicas, a gateway and the console, for trying things out.
+//!
+//! The replicas are child processes. Their key and their data are in a temporary folder.
+
+mod reload;
+mod replica_process;
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord::{Interface, Method};
+use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
+use concoord_core::builtin::counter;
+use concoord_gateway::{FaultInjection, GatewayConfig};
+use concoord_server::node::config::WorkerSpec;
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use self::replica_process::ReplicaProcess;
+use super::cluster_options::BOOTSTRAP;
+use super::exit::{Exit, Failure};
+use super::output::{note, say};
+use super::{address_options, check, gateway, python, replica, runtime, upgrade};
+
+/// The timeout of calls through the gateway.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long `concoord check` may delay the start, or the next upgrade.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The classes of the Python package that the cluster hosts, besides the user's class.
+const READY_MADE: [&str; 2] =
+    ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct Options {
+    /// Dotted name of the class; the cluster switches to each version that you save
+    #[arg(default_value = counter::CLASS)]
+    class: String,
+    /// Loopback port of the gateway and the console [default: 8140 if it is free]
+    #[arg(long)]
+    port: Option<u16>,
+    /// The Python in which the class can be imported
+    #[arg(long)]
+    python: Option<PathBuf>,
+}
+
+/// What the commands of replicas and upgrades have in common.
+struct DevCluster {
+    /// The command that starts this program.
+    program: Vec<OsString>,
+    class: String,
+    /// Further classes. They need the Python package, which a build with cargo lacks.
+    ready_made: Vec<&'static str>,
+    python: PathBuf,
+    addresses: Vec<SocketAddr>,
+    folder: PathBuf,
+}
+
+pub(crate) fn run(
+    options: &Options,
+    program: Vec<OsString>,
+    installed: Option<&Path>,
+) -> Result<(), Failure> {
+    let python = python::choose(options.python.as_deref(), installed);
+    // Load the class first, so that a mistake in it is reported once and not by each replica.
+    replica::check_spelling(&options.class)?;
+    let interface = match concoord_protocol::builtin::interface(&options.class) {
+        Some(built_in) => built_in.clone(),
+        None => {
+            let spec =
+                WorkerSpec::python(std::slice::from_ref(&python), vec![options.class.clone()]);
+            upgrade::local_code(spec)?.interfaces.first().cloned().unwrap_or_default()
+        }
+    };
+    gateway::raise_file_limit();
+    runtime()?.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
+        let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
+        let listener = listen(options.port).await?;
+        let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;
+        let cluster = Rc::new(DevCluster {
+            program,
+            class: options.class.clone(),
+            ready_made: READY_MADE
+                .into_iter()
+                .filter(|class| installed.is_some() && *class != options.class)
+                .collect(),
+            python,
+            addresses: free_addresses()?,
+            folder: folder.path().into(),
+        });
+        if cluster.addresses.first().is_some_and(|address| address.to_string() != BOOTSTRAP) {
+            note(format!("{BOOTSTRAP} is in use. Name this cluster with -b in other commands."));
+        }
+        let token = create_key_and_token(&cluster.key_file())?;
+        let start = |address: &SocketAddr| ReplicaProcess::start(Rc::clone(&cluster), *address);
+        let replicas: Rc<[ReplicaProcess]> = cluster.addresses.iter().map(start).collect();
+        let result = tokio::select! {
+            failure = serve(&cluster, &replicas, listener, token, &interface) => failure,
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+            _ = hangup.recv() => Ok(()),
+        };
+        // The folder is deleted after the replicas have ended, so that none writes to it again.
+        for replica in &*replicas {
+            replica.stop().await;
+        }
+        result
+    })
+}
+
+/// Waits for the replicas, and then runs the gateway and the upgrades. Returns only after an error.
+async fn serve(
+    cluster: &DevCluster,
+    replicas: &Rc<[ReplicaProcess]>,
+    listener: TcpListener,
+    token: Token,
+    interface: &Interface,
+) -> Result<(), Failure> {
+    let files = reload::scan().await;
+    // The replicas start meanwhile.
+    let findings = cluster.findings().await;
+    for replica in &**replicas {
+        replica.wait_until_serving().await?;
+    }
+    let gateway = listener.local_addr().map_err(Failure::failed)?;
+    say(instructions(cluster, interface, gateway, &token));
+    findings.inspect(|text| note(text));
+    let replicas = Rc::clone(replicas);
+    let inject = Box::new(move |address: &_, fault| {
+        replicas.iter().any(|replica| replica.inject(address, fault))
+    });
+    let config = GatewayConfig {
+        bootstrap: cluster.bootstrap().parse()?,
+        certificate: None,
+        hosts: Vec::new(),
+        timeout: CALL_TIMEOUT,
+        idle_timeout: gateway::IDLE_TIMEOUT,
+        faults: Some(FaultInjection { token, inject }),
+    };
+    match tokio::join!(
+        concoord_gateway::serve(listener, config),
+        reload::upgrade_on_change(cluster, files)
+    )
+    .0 {}
+}
+
+async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
+    let default: SocketAddr = gateway::LISTEN.parse().expect("the default is an address");
+    match (TcpListener::bind((default.ip(), port.unwrap_or_else(|| default.port()))).await, port) {
+        (Ok(listener), _) => Ok(listener),
+        (Err(_), None) => TcpListener::bind((default.ip(), 0)).await.map_err(Failure::failed),
+        (Err(error), Some(port)) => {
+            Err(Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}")))
+        }
+    }
+}
+
+/// Returns the first three free ports from 14000 on.
+fn free_addresses() -> Result<Vec<SocketAddr>, Failure> {
+    let listeners = [(); 3].map(|()| address_options::listen(Ipv4Addr::LOCALHOST.into(), None));
+    listeners.into_iter().map(|it| it?.local_addr().map_err(Failure::failed)).collect()
+}
+
+/// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.
+fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
+    let keys = KeyStore::load_or_create(path)?;
+    let rights = Rights::default().with(Right::Admin, "*".parse().expect("a valid pattern"));
+    let identity = Identity::Client { name: "dev".into(), rights, issued: None, until: None };
+    Token::sign(keys.ring().primary(), &identity).map_err(Failure::failed)
+}
+
+fn instructions(
+    cluster: &DevCluster,
+    interface: &Interface,
+    gateway: SocketAddr,
+    token: &Token,
+) -> String {
+    let DevCluster { class, .. } = cluster;
+    let variable = interface.class_name().to_lowercase();
+    let needs_no_arguments = |method: &&Method| {
+        !method.name.starts_with('_') && method.parameters.iter().all(|it| it.default.is_some())
+    };
+    let mut methods = interface.methods.iter().filter(needs_no_arguments);
+    let example = match methods.find(|method| method.read_only) {
+        _ if class == counter::CLASS => format!("{variable}.increment_and_get()"),
+        Some(method) => format!("{variable}.{}()", method.name),
+        None => format!("help({variable})"),
+    };
+    format!(
+        "Three replicas of {class} are running. Paste this into Python:
+
+import concoord
+{variable} = concoord.connect(\"{bootstrap}\")
+{example}
+
+Console:  http://{gateway}/#token={token}
+Key file: {key_file}
+
+Ctrl-C stops the replicas and deletes their data.",
+        bootstrap = cluster.bootstrap(),
+        token = *token.to_text(),
+        key_file = cluster.key_file().display(),
+    )
+}
+
+impl DevCluster {
+    fn key_file(&self) -> PathBuf {
+        self.folder.join("keys")
+    }
+
+    fn bootstrap(&self) -> String {
+        self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// Runs `concoord check`. Returns a text for the user, unless the class has no problems.
+    async fn findings(&self) -> Option<String> {
+        let class = &self.class;
+        if class.starts_with("concoord.") {
+            return None;
+        }
+        let mut command = Command::from(check::command(&self.python));
+        command.arg(class).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        match timeout(CHECK_TIMEOUT, command.output()).await {
+            Ok(Ok(output)) if output.status.success() => None,
+            Ok(Ok(output)) if output.status.code() == Some(Exit::Findings as i32) => {
+                let findings = String::from_utf8_lossy(&output.stdout);
+                Some(format!("\nconcoord check found problems:\n{}", findings.trim_end()))
+            }
+            _ => Some(format!("\nThe check has no result: run `concoord check {class}`.")),
+        }
+    }
+
+    /// Returns a subcommand of this program for this cluster. Its process does not get the
+    /// terminal's Ctrl-C. Dropping the handle of the process kills it.
+    fn command(&self, subcommand: &str) -> Command {
+        let (program, arguments) = self.program.split_first().expect("a program has a name");
+        let mut command = Command::new(program);
+        command.args(arguments).args([subcommand, "-b", &self.bootstrap()]);
+        command.arg("--key").arg(self.key_file()).arg("--python").arg(&self.python);
+        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        command
+    }
+}

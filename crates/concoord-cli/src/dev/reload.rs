@@ -1,0 +1,85 @@
+//! Upgrades the cluster when a Python file changes, and checks the new version.
+//!
+//! It polls, since a file that the class will import next can't be watched before it exists.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+use std::{env, fs};
+
+use serde_json::Value as Json;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::DevCluster;
+use crate::output::note;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Maximum number of files and folders in one scan. The current folder may be a home folder.
+const ENTRIES_MAX: usize = 5000;
+
+/// The time at which each file was modified.
+pub(super) type FileTimes = BTreeMap<PathBuf, SystemTime>;
+
+/// Runs `concoord upgrade` after each change. That command checks whether the code differs.
+pub(super) async fn upgrade_on_change(cluster: &DevCluster, mut known: FileTimes) {
+    while concoord_protocol::builtin::interface(&cluster.class).is_none() {
+        sleep(POLL_INTERVAL).await;
+        let files = scan().await;
+        if files != known {
+            known = files;
+            upgrade(cluster).await;
+        }
+    }
+}
+
+async fn upgrade(cluster: &DevCluster) {
+    let class = &cluster.class;
+    match cluster.command("upgrade").args([class, "--json"]).output().await {
+        Ok(output) if output.status.success() => {
+            let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            if result.get("upgraded") == Some(&Json::Bool(true)) {
+                note(format!("The replicas now run the new version of {class}."));
+                cluster.findings().await.inspect(|text| note(text));
+            }
+        }
+        Ok(output) => note(format!(
+            "{}The replicas still run the old version. Correct the file, or restart \
+             `concoord dev` to begin with new objects.",
+            String::from_utf8_lossy(&output.stderr)
+        )),
+        Err(error) => note(format!("can't run `concoord upgrade`: {error}")),
+    }
+}
+
+/// Finds the Python files below the current folder and `PYTHONPATH`, the upper folders first.
+pub(super) async fn scan() -> FileTimes {
+    spawn_blocking(scan_folders).await.expect("a scan does not panic")
+}
+
+fn scan_folders() -> FileTimes {
+    let mut folders = VecDeque::from([PathBuf::from(".")]);
+    folders.extend(env::split_paths(&env::var_os("PYTHONPATH").unwrap_or_default()));
+    let mut files = FileTimes::new();
+    let mut entries = 0;
+    while let Some(folder) = folders.pop_front() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            entries += 1;
+            if entries > ENTRIES_MAX {
+                return files;
+            }
+            let path = entry.path();
+            if path.extension().is_some_and(|extension| extension == "py") {
+                files.extend(path.metadata().and_then(|it| it.modified()).map(|at| (path, at)));
+            } else if entry.file_type().is_ok_and(|kind| kind.is_dir())
+                // A package has no dot in its name, and is no virtual environment.
+                && !entry.file_name().to_string_lossy().contains('.')
+                && !path.join("pyvenv.cfg").exists()
+            {
+                folders.push_back(path);
+            }
+        }
+    }
+    files
+}

@@ -1,0 +1,150 @@
+//! One replica of `concoord dev`, which is started again whenever it ends.
+
+use std::cell::Cell;
+use std::io;
+use std::net::SocketAddr;
+use std::process::{ExitStatus, Stdio};
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord_gateway::ReplicaFault;
+use concoord_protocol::address::Address;
+use concoord_server::observe::logging::FILTER_VARIABLE;
+use concoord_server::task::Task;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::sync::watch;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::DevCluster;
+use crate::exit::Failure;
+use crate::output::note;
+
+/// How long a replica stays dead or paused. Users need some seconds to see it in the console.
+const FAULT_TIME: Duration = Duration::from_secs(5);
+
+pub(super) struct ReplicaProcess {
+    shared: Rc<Shared>,
+    _supervisor: Task,
+}
+
+struct Shared {
+    address: SocketAddr,
+    pid: Cell<Option<Pid>>,
+    is_stopping: Cell<bool>,
+    phase: watch::Sender<ProcessPhase>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ProcessPhase {
+    Starting,
+    Serving,
+    Ended,
+}
+
+impl ReplicaProcess {
+    pub(super) fn start(cluster: Rc<DevCluster>, address: SocketAddr) -> Self {
+        let phase = watch::Sender::new(ProcessPhase::Starting);
+        let shared =
+            Rc::new(Shared { address, pid: None.into(), is_stopping: false.into(), phase });
+        Self { _supervisor: Task::spawn(Rc::clone(&shared).supervise(cluster)), shared }
+    }
+
+    pub(super) async fn wait_until_serving(&self) -> Result<(), Failure> {
+        if self.shared.wait_for(|phase| *phase != ProcessPhase::Starting).await {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("the replica at {} could not start", self.shared.address)))
+    }
+
+    /// Causes a fault if this replica runs at `address`. Returns whether a process got the signal.
+    pub(super) fn inject(&self, address: &Address, fault: ReplicaFault) -> bool {
+        if *address != self.shared.address {
+            return false;
+        }
+        match fault {
+            ReplicaFault::Kill => self.shared.signal(Signal::KILL),
+            ReplicaFault::Pause => {
+                let shared = Rc::clone(&self.shared);
+                spawn_local(async move {
+                    sleep(FAULT_TIME).await;
+                    shared.signal(Signal::CONT);
+                });
+                self.shared.signal(Signal::STOP)
+            }
+        }
+    }
+
+    /// Kills the process, and waits for its end.
+    pub(super) async fn stop(&self) {
+        self.shared.is_stopping.set(true);
+        if self.shared.signal(Signal::KILL) {
+            self.shared.wait_for(|phase| *phase == ProcessPhase::Ended).await;
+        }
+    }
+}
+
+impl Shared {
+    async fn supervise(self: Rc<Self>, cluster: Rc<DevCluster>) {
+        while !self.is_stopping.get() {
+            let ended = self.run(&cluster).await;
+            self.pid.set(None);
+            self.phase.send_replace(ProcessPhase::Ended);
+            if !self.is_stopping.get() {
+                let reason = ended.map_or_else(|error| error.to_string(), |it| it.to_string());
+                note(format!(
+                    "{} has ended ({reason}), and restarts in {FAULT_TIME:?}.",
+                    self.address
+                ));
+                sleep(FAULT_TIME).await;
+            }
+        }
+    }
+
+    /// Runs one process until it ends.
+    async fn run(self: &Rc<Self>, cluster: &DevCluster) -> io::Result<ExitStatus> {
+        let port = self.address.port().to_string();
+        let mut command = cluster.command("replica");
+        command
+            .args(["-o", &cluster.class])
+            .args(cluster.ready_made.iter().flat_map(|class| ["-o", class]))
+            .args(["-p", &port, "--data-dir"])
+            .arg(cluster.folder.join(&port));
+        command.args(["--parent", &std::process::id().to_string()]);
+        if std::env::var_os(FILTER_VARIABLE).is_none() {
+            command.env(FILTER_VARIABLE, "warn,worker=info");
+        }
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        self.pid.set(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+        self.phase.send_replace(ProcessPhase::Starting);
+        spawn_local(Rc::clone(self).relay(child.stdout.take().expect("it is piped")));
+        spawn_local(Rc::clone(self).relay(child.stderr.take().expect("it is piped")));
+        child.wait().await
+    }
+
+    /// Prints each line of the replica's output after its port. The line `REPLICA-… connected.` is
+    /// not printed: it marks the replica as serving.
+    async fn relay(self: Rc<Self>, output: impl AsyncRead + Unpin) {
+        let connected = format!("REPLICA-{} connected.", self.address);
+        let mut lines = BufReader::new(output).split(b'\n');
+        while let Ok(Some(line)) = lines.next_segment().await {
+            if line != connected.as_bytes() {
+                note(format!("[{}] {}", self.address.port(), String::from_utf8_lossy(&line)));
+            } else if self.pid.get().is_some() {
+                self.phase.send_replace(ProcessPhase::Serving);
+            }
+        }
+    }
+
+    /// Waits for such a phase. Returns whether the replica serves calls then.
+    async fn wait_for(&self, is_reached: impl Fn(&ProcessPhase) -> bool) -> bool {
+        let mut phases = self.phase.subscribe();
+        phases.wait_for(is_reached).await.is_ok_and(|phase| *phase == ProcessPhase::Serving)
+    }
+
+    /// Returns whether there was a process.
+    fn signal(&self, signal: Signal) -> bool {
+        self.pid.get().is_some_and(|pid| kill_process(pid, signal).is_ok())
+    }
+}

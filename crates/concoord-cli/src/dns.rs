@@ -1,0 +1,70 @@
+//! `concoord dns zone`: prints the DNS records of a cluster.
+
+use std::time::Duration;
+
+use concoord_dns::{Zone, parse_domain};
+use concoord_protocol::view::{Member, View};
+
+use super::cluster_options::ClusterOptions;
+use super::exit::{Exit, Failure};
+use super::output::say;
+use super::replica::{DNS_TTL, ttl};
+use super::status::{first, reason};
+
+/// How long each replica may take to send its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Print the records of a cluster as a zone file
+    Zone(ZoneOptions),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct ZoneOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// The domain [default: the domain of the cluster's name servers]
+    #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
+    domainname: Option<String>,
+    /// Seconds that resolvers may cache the records; must be the same as at the replicas
+    #[arg(long, value_name = "SECONDS", value_parser = ttl(), default_value_t = DNS_TTL)]
+    dns_ttl: u32,
+}
+
+pub(crate) fn run(Command::Zone(options): &Command) -> Result<(), Failure> {
+    let status = first(&options.cluster.bootstrap(), STATUS_TIMEOUT)?;
+    let not_ready = || Failure::new(Exit::NotReady, reason(&status));
+    let view = &mut status.view.clone().ok_or_else(not_ready)?;
+    for (Member { address, .. }, _) in &mut view.members {
+        let found = concoord::resolve(address, STATUS_TIMEOUT);
+        *address = found.map_err(|error| Failure::failed(format!("{address}: {error}")))?.into();
+    }
+    let domain = match &options.domainname {
+        Some(domain) => domain.clone(),
+        None => domain_of(view)?,
+    };
+    let zone = Zone::new(view, status.leader, Some(&status.class), &domain, options.dns_ttl);
+    say(zone.ok_or_else(not_ready)?.to_string().trim_end());
+    Ok(())
+}
+
+/// Returns the domain that the name servers of the cluster answer for.
+fn domain_of(view: &View) -> Result<String, Failure> {
+    let mut domains: Vec<String> =
+        view.members.iter().filter_map(|(member, _)| member.domain.clone()).collect();
+    domains.sort();
+    domains.dedup();
+    match domains.as_slice() {
+        [domain] => parse_domain(domain).map_err(Failure::usage),
+        [] => Err(Failure::usage("no member is a name server: name the domain with -n")),
+        several => {
+            let text = format!(
+                "the members serve several domains: name one of {} with -n",
+                several.join(", ")
+            );
+            Err(Failure::usage(text))
+        }
+    }
+}

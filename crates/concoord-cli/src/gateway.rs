@@ -1,0 +1,99 @@
+//! `concoord gateway`: serves a cluster over HTTP, with the console.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord_gateway::{Certificate, GatewayConfig};
+use concoord_server::observe::logging;
+use tokio::net::TcpListener;
+
+use super::cluster_options::BOOTSTRAP;
+use super::exit::{Exit, Failure};
+use super::output::say;
+use super::signals::stop_request;
+use super::{runtime, seconds};
+
+/// The default address of a gateway.
+pub(crate) const LISTEN: &str = "127.0.0.1:8140";
+
+/// The default of `--idle-timeout`. Common load balancers reuse an idle connection for 60 s.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "The gateway needs no key: each request carries a token of `concoord key client`.",
+    after_long_help = super::EXIT_CODES
+)]
+pub(crate) struct Options {
+    /// address:port of a replica, or several separated by commas, or their domain name
+    #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
+    boot: String,
+    /// Address to listen on; any other than a loopback address needs --tls-cert
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = LISTEN)]
+    listen: SocketAddr,
+    /// Serve HTTPS with this certificate chain (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of the certificate (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// A name under which clients reach the gateway or its proxy; may be repeated [default: only
+    /// IP addresses and localhost]
+    #[arg(long, value_name = "NAME")]
+    host: Vec<String>,
+    /// Timeout of a call in seconds, without the time that it waits for a lock or an item
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
+    timeout: Duration,
+    /// How long a connection may be idle once it has shown a valid token, in seconds [default: 75]
+    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    idle_timeout: Option<Duration>,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let files = options.tls_cert.as_ref().zip(options.tls_key.as_ref());
+    let certificate = files.map(|(chain, key)| Certificate::load(chain, key));
+    let certificate = certificate.transpose().map_err(Failure::usage)?;
+    if certificate.is_none() && !options.listen.ip().is_loopback() {
+        return Err(Failure::usage(
+            "other hosts would send their tokens in clear text: give a certificate with --tls-cert \
+             and --tls-key, or listen on 127.0.0.1",
+        ));
+    }
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let config = GatewayConfig {
+        bootstrap: options.boot.parse()?,
+        certificate,
+        hosts: options.host.clone(),
+        timeout: options.timeout,
+        idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
+        faults: None,
+    };
+    logging::start(false, None, "gateway").map_err(Failure::usage)?;
+    raise_file_limit();
+    runtime()?.block_on(async {
+        let stop = stop_request()?;
+        let listener = listen(options.listen).await?;
+        let address = listener.local_addr().map_err(Failure::failed)?;
+        say(format!("The gateway and its console are at {scheme}://{address}"));
+        let serving = tokio::task::spawn_local(concoord_gateway::serve(listener, config));
+        tokio::select! {
+            Err(error) = serving => Err(Failure::failed(error)),
+            // Run no destructors. They would close the sessions, and so release locks that HTTP
+            // clients still rely on.
+            () = stop => std::process::exit(0),
+        }
+    })
+}
+
+async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).await.map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --listen"))
+    })
+}
+
+/// Each HTTP connection and each session needs a file descriptor.
+pub(crate) fn raise_file_limit() {
+    // If this fails, the gateway serves fewer clients.
+    concoord_os::raise_file_limit().unwrap_or_default();
+}

@@ -1,0 +1,309 @@
+//! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
+
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use concoord::{Arguments, Client, Options as ClientOptions, status_of};
+use concoord_auth::{
+    ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
+    Token, TokenError, write_token,
+};
+use concoord_os::Destination;
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{KeyChange, REVOKE, Request};
+use concoord_protocol::view::Member;
+use concoord_server::date::{timestamp, wall_ms};
+use concoord_server::net::own_address::local_address;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use serde_json::json;
+
+use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
+use super::exit::{Exit, Failure};
+use super::output::{note, say, say_result};
+use super::{admin, status};
+
+/// Maximum bytes of standard input. A key has less than 100.
+const INPUT_BYTES_MAX: u64 = 4 << 10;
+
+/// How long a replica may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Print the primary key; create one if there is none. Its holders can run code on the replicas
+    Show(KeyOption),
+    /// Read a key from standard input, and make it the primary key in the key file
+    Add(KeyOption),
+    /// List the ids of the keys in the key file
+    List {
+        #[command(flatten)]
+        key: KeyOption,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a token with limited rights, for a program
+    Client(NewToken),
+    /// Make a running cluster refuse all existing tokens with a name
+    Revoke {
+        /// The name that was given to `concoord key client`
+        name: String,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Give all replicas of a running cluster a new primary key. Old keys remain valid
+    Rotate(ClusterOptions),
+    /// Remove an old key from all replicas. The tokens that it has signed become invalid
+    Remove {
+        /// The id of the key, as `concoord key list` prints it
+        id: String,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "A PATTERN is [CLASS/]NAME[.METHOD], where * stands for any text:
+  '*'          all objects
+  'hits.*'     all methods of the objects named hits
+  'Lock/job-*' all locks whose names start with job-
+  '.getvalue'  one method of the objects without a name, such as Counter(ADDRESS)")]
+pub(crate) struct NewToken {
+    /// The name of the program, for quotas, revocation and the audit log
+    name: String,
+    /// Allow read-only methods and watches; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    read: Vec<Pattern>,
+    /// Allow all public methods; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    call: Vec<Pattern>,
+    /// Also allow __concoordinit__ and the removal of objects; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    admin: Vec<Pattern>,
+    /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
+    #[arg(long, value_name = "WHEN", value_parser = last_day)]
+    expires: Option<Date>,
+    /// Write the token to this file, which only its owner can read; - prints it [default: -]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    key: KeyOption,
+}
+
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Show(key) => show(&key.credentials().path()),
+        Command::Add(key) => add(&key.credentials().path()),
+        Command::List { key, json } => list(&key.credentials().path(), *json),
+        Command::Client(options) => create_token(options),
+        Command::Revoke { name, cluster } => revoke(name, cluster),
+        Command::Rotate(cluster) => rotate(cluster),
+        Command::Remove { id, cluster } => remove(&id.to_lowercase(), cluster),
+    }
+}
+
+fn show(path: &Path) -> Result<(), Failure> {
+    let is_new = !path.exists();
+    let keys = KeyStore::load_or_create(path)?;
+    if is_new {
+        note(format!("created a new key in {}", path.display()));
+    }
+    say(keys.ring().primary().to_text().as_str());
+    Ok(())
+}
+
+fn add(path: &Path) -> Result<(), Failure> {
+    if io::stdin().is_terminal() {
+        note("Paste the line that `concoord key show` prints, then press Enter and Ctrl-D:");
+    }
+    let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX)).map_err(Failure::failed)?;
+    let key: ClusterKey = text.parse().map_err(Failure::usage)?;
+    KeyStore::add(path, &key, Place::First)?;
+    note(format!("key {} is now the primary key in {}", key.public().id(), path.display()));
+    for other in KeyStore::load(path)?.ring().keys().skip(1) {
+        note(format!(
+            "Warning: the file also contains key {}. Replicas that use this file let in the holders of \
+             both keys. To separate clusters, give each its own file with --key.",
+            other.public().id()
+        ));
+    }
+    Ok(())
+}
+
+fn list(path: &Path, as_json: bool) -> Result<(), Failure> {
+    let keys = KeyStore::load(path)?;
+    let primary = keys.ring().primary().public().id();
+    let others: Vec<_> = keys.ring().keys().skip(1).map(|key| key.public().id()).collect();
+    let mut text = format!("{}\n{primary}  primary", path.display());
+    text.extend(others.iter().map(|id| format!("\n{id}  accepted")));
+    let file = path.to_string_lossy();
+    say_result(as_json, &json!({ "file": file, "primary": primary, "others": others }), &text);
+    Ok(())
+}
+
+fn create_token(options: &NewToken) -> Result<(), Failure> {
+    let NewToken { name, read, call, admin, expires, output, key } = options;
+    let mut rights = Rights::default();
+    for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
+        for pattern in patterns {
+            rights = rights.with(right, pattern.clone());
+        }
+    }
+    if rights == Rights::default() {
+        note("Without --read, --call or --admin, this token allows only `concoord status`.");
+    }
+    let issued = Some(timestamp(wall_ms()));
+    let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
+    let keys = KeyStore::load(&key.credentials().path())?;
+    let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
+    let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
+    match output.as_deref().filter(|path| !is_printed(path)) {
+        Some(path) => {
+            write_token(path, &token)?;
+            note(format!("{}: {identity}", path.display()));
+        }
+        None => drop(say(token.to_text().as_str())),
+    }
+    Ok(())
+}
+
+/// Parses `90d` or `2030-06-01`.
+fn last_day(text: &str) -> Result<Date, &'static str> {
+    let today = TimeZone::UTC.to_datetime(Timestamp::now()).date();
+    let day = match text.strip_suffix('d').map(str::parse::<u16>) {
+        Some(Ok(days)) => today.checked_add(Duration::from_hours(24 * u64::from(days))),
+        _ => text.parse(),
+    };
+    day.ok()
+        .filter(|day| *day >= today)
+        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01")
+}
+
+fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
+    let identity = format!("client {name}").parse::<Identity>();
+    if !identity.is_ok_and(|identity| identity.client_name() == Some(name)) {
+        return Err(Failure::usage(TokenError::InvalidName(name.into())));
+    }
+    let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(&cluster.bootstrap(), options)?;
+    let positional = vec![name.into(), wall_ms().into()];
+    client.call(REVOKE, &Arguments { positional, keyword: Vec::new() })?;
+    say(format!("all existing tokens of client {name} are revoked"));
+    note("Check the spelling of the name: the cluster keeps no list of tokens, so it can't.");
+    Ok(())
+}
+
+/// Replaces the primary key. If this fails halfway, all replicas still accept the old key.
+fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
+    let path = named_key_file(cluster)?;
+    let old = KeyStore::load(&path)?;
+    let members = members(cluster)?;
+    let new = ClusterKey::generate();
+    // First all replicas accept the new key. Only then may any connection use it.
+    KeyStore::add(&path, &new, Place::Last)?;
+    if let Err(failure) = send_to_all(&members, KeyChange::Accept(new.to_text().to_string())) {
+        // Undo it. This may fail at the same replica, after those that have accepted the key.
+        drop(send_to_all(&members, KeyChange::Remove(new.public().id())));
+        KeyStore::remove(&path, &new.public().id())?;
+        return Err(failure);
+    }
+    KeyStore::add(&path, &new, Place::First)?;
+    send_to_all(&members, KeyChange::MakePrimary(new.to_text().to_string()))?;
+    say(format!("key {} is now the primary key of all replicas", new.public().id()));
+    note("Give your programs new tokens. Then remove the old keys:");
+    for key in old.ring().keys() {
+        note(format!("  concoord key remove {} -b '{}'", key.public().id(), cluster.bootstrap()));
+    }
+    Ok(())
+}
+
+/// Returns the key file, if the user has named it. Other clusters may share the default file, and
+/// their other hosts would miss the change.
+fn named_key_file(cluster: &ClusterOptions) -> Result<PathBuf, Failure> {
+    match cluster.credentials()? {
+        Credentials::Named(path) => Ok(path),
+        default @ (Credentials::Default | Credentials::Received(_)) => {
+            Err(Failure::usage(format!(
+                "this command breaks other clusters that use the same key file. If there are none, \
+             confirm that with --key {}",
+                default.path().display()
+            )))
+        }
+    }
+}
+
+fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
+    let path = named_key_file(cluster)?;
+    let keys = KeyStore::load(&path)?;
+    if keys.ring().primary().public().id() == id {
+        return Err(Failure::usage(format!(
+            "{id} is the primary key: replace it first, with `concoord key rotate`"
+        )));
+    }
+    if keys.ring().keys().all(|key| key.public().id() != id) {
+        let text = format!(
+            "{} contains no key {id}: see `concoord key list`, and run this on a host that has the key",
+            path.display()
+        );
+        return Err(Failure::usage(text));
+    }
+    // `members` connects to each member with the primary key. If it succeeds, all of them accept
+    // that key, and the old one can be removed.
+    let members = members(cluster)?;
+    send_to_all(&members, KeyChange::Remove(id.into()))?;
+    KeyStore::remove(&path, id)?;
+    say(format!("no replica accepts key {id} now"));
+    Ok(())
+}
+
+/// Returns the address and the bootstrap of each member. Fails unless all of them answer.
+fn members(cluster: &ClusterOptions) -> Result<Vec<(Address, String)>, Failure> {
+    // Name the key file explicitly. Otherwise the client sends no token on a Unix socket, and a
+    // local replica would answer even if it lacked the key.
+    let boot = with_key(&cluster.bootstrap(), &cluster.credentials()?.path());
+    // A replica without contact to a leader may not know all members. Wait for an election to end.
+    let deadline = Instant::now() + TIMEOUT;
+    let mut first = status::first(&boot, TIMEOUT)?;
+    while !first.ready && Instant::now() < deadline {
+        sleep(Duration::from_millis(100));
+        first = status::first(&boot, TIMEOUT)?;
+    }
+    let Some(view) = first.view.as_ref().filter(|_| first.ready) else {
+        return Err(Failure::new(Exit::NotReady, status::reason(&first)));
+    };
+    let mut members = Vec::new();
+    for (Member { address, .. }, _) in &view.members {
+        let boot = with_address(&boot, address);
+        if let Err(error) = status_of(&boot, TIMEOUT) {
+            let text = format!("no key was changed, since all members must answer: {error}");
+            return Err(Failure::new(Exit::NotReady, text));
+        }
+        members.push((address.clone(), boot));
+    }
+    // Replicas of this host come last: they may share the operator's file, and a repeated `remove`
+    // must still find the key there. Only a local address can be bound.
+    members.sort_by_cached_key(|(address, _)| local_address(address).is_some());
+    Ok(members)
+}
+
+fn send_to_all(members: &[(Address, String)], change: KeyChange) -> Result<(), Failure> {
+    let request = Request::Keys(change);
+    for (address, boot) in members {
+        let done =
+            admin::send(boot, &request, TIMEOUT, |_| {}).map_err(|Failure { exit, message }| {
+                Failure::new(exit, format!("{address}: {message}"))
+            })?;
+        note(format!("{address}: {done}"));
+    }
+    Ok(())
+}
+
+impl From<KeyFileError> for Failure {
+    fn from(error: KeyFileError) -> Self {
+        Self::failed(error)
+    }
+}

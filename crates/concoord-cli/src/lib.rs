@@ -1,0 +1,310 @@
+//! The command line. Each subcommand has a file of its own.
+//!
+//! There are two programs with this command line: that of `cargo install`, and the `concoord`
+//! command of the Python package, which also passes the Python that it was installed into.
+
+mod address_options;
+mod admin;
+mod bench;
+mod call;
+mod check;
+mod client_errors;
+mod cluster_options;
+mod dev;
+mod dns;
+mod exit;
+mod force_solo;
+mod gateway;
+mod key;
+mod lock;
+mod locks;
+mod logger;
+mod members;
+mod object;
+mod objects;
+mod output;
+mod python;
+mod rebuild;
+mod replica;
+mod replica_connection;
+mod route53_keys;
+mod signals;
+mod snapshot;
+mod status;
+mod supervise;
+mod upgrade;
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use concoord::Bootstrap;
+use concoord_auth::contains_secret;
+use exit::{EXIT_CODES, Failure};
+use output::note;
+use tokio::runtime::LocalRuntime;
+
+/// How long a command may take to look up names.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Parser)]
+#[command(
+    name = "concoord",
+    bin_name = "concoord",
+    version,
+    about = "Keeps live, linearizable copies of an ordinary object on several replicas.",
+    help_template = "{name} {version}\n{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}{after-help}",
+    after_help = "Try:     concoord dev\n\
+                  Start:   concoord replica -o concoord.object.counter.Counter -a 127.0.0.1 -p 14000\n\
+                  Use:     concoord call increment\n\
+                  Look:    concoord status",
+    after_long_help = EXIT_CODES,
+    disable_help_subcommand = true
+)]
+struct Program {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Try it out: three replicas and a console on this host, until Ctrl-C
+    Dev(dev::Options),
+    /// Start a replica of an object
+    Replica(Box<replica::Options>),
+    /// Show the members of a cluster and their state
+    Status(status::Options),
+    /// List, add, remove or promote members of a cluster
+    Members(members::Options),
+    /// Continue a cluster with one replica if the others will never return
+    ForceSolo(force_solo::Options),
+    /// Serve a cluster over HTTP and JSON, with a console for the browser
+    Gateway(gateway::Options),
+    /// Call a method of the object
+    Call(call::Options),
+    /// List, show or remove the objects of a cluster
+    Objects(objects::Options),
+    /// List holders and waiters of locks and other objects
+    Locks(locks::Options),
+    Lock(lock::Lock),
+    Semaphore(lock::Semaphore),
+    Elect(lock::Elect),
+    #[command(hide = true)]
+    Supervise(supervise::Options),
+    /// Write the proxy of a Python class beside its source
+    Object(object::Options),
+    /// Find code in a Python class that is not deterministic, and state that can't be saved
+    Check(check::Options),
+    /// Switch a running cluster to a new version of its Python class
+    Upgrade(upgrade::Options),
+    /// Back up a cluster, restore a backup, or show what it contains
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    /// Copy or rotate the cluster key, and create or revoke tokens for programs
+    #[command(subcommand)]
+    Key(key::Command),
+    /// Measure the rate and the latency of calls
+    Bench(bench::Options),
+    /// Print the log records that replicas send with --logger
+    Logger(logger::Options),
+    /// Clear a damaged data folder, so that the replica fetches its state from the other members
+    Rebuild(rebuild::Options),
+    /// Store the AWS access key id that replicas use for Route 53
+    #[command(name = "route53id")]
+    Route53Id(route53_keys::Id),
+    /// Store the AWS secret access key that replicas use for Route 53
+    #[command(name = "route53key")]
+    Route53Key(route53_keys::Key),
+    /// Print the DNS records of a cluster
+    #[command(subcommand)]
+    Dns(dns::Command),
+    /// Print the shell completions
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+}
+
+/// Runs the command line `arguments`, which begin with the name of the program. `python` is the
+/// interpreter that this program was installed into, if any. It hosts Python objects. Returns the
+/// exit code as a number, because Python needs it as well.
+pub fn main<A>(arguments: A, python: Option<PathBuf>) -> u8
+where
+    A: IntoIterator,
+    A::Item: Into<OsString>,
+{
+    let arguments = with_lower_case_command(arguments);
+    // Error messages quote arguments.
+    if arguments.iter().any(|argument| contains_secret(&argument.to_string_lossy())) {
+        note(
+            "concoord: other users can see arguments, so give keys and tokens only in files or on standard input",
+        );
+        return exit::Exit::Usage as u8;
+    }
+    match Program::try_parse_from(&arguments) {
+        Ok(program) => match run(program, arguments.first(), python) {
+            Ok(code) => code,
+            Err(failure) => {
+                note(format!("concoord: {}", failure.message));
+                failure.exit as u8
+            }
+        },
+        Err(error) => {
+            // Printing fails if the reader has closed its end. This is not an error.
+            drop(error.print());
+            u8::try_from(error.exit_code()).unwrap_or(exit::Exit::Failed as u8)
+        }
+    }
+}
+
+fn run(
+    program: Program,
+    script: Option<&OsString>,
+    python: Option<PathBuf>,
+) -> Result<u8, Failure> {
+    let own_program = || bench::program(script, python.as_deref());
+    match program.command {
+        Some(Command::Lock(options)) => return lock::lock(&options, &own_program()?),
+        Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
+        Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),
+        Some(Command::Supervise(options)) => return supervise::run(&options),
+        Some(Command::Check(options)) => return check::run(&options, python),
+        Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
+        Some(Command::Gateway(options)) => gateway::run(&options),
+        Some(Command::Upgrade(options)) => upgrade::run(&options, python),
+        Some(Command::Replica(options)) => replica::run(&options, python, None),
+        Some(Command::Status(options)) => status::run(&options),
+        Some(Command::Members(options)) => members::run(&options),
+        Some(Command::ForceSolo(options)) => force_solo::run(&options),
+        Some(Command::Call(options)) => call::run(&options),
+        Some(Command::Objects(options)) => objects::run(&options),
+        Some(Command::Locks(options)) => locks::run(&options),
+        Some(Command::Snapshot(command)) => snapshot::run(&command, python),
+        Some(Command::Key(command)) => key::run(&command),
+        Some(Command::Object(options)) => object::run(&options, python),
+        Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
+        Some(Command::Logger(options)) => logger::run(&options),
+        Some(Command::Rebuild(options)) => rebuild::run(&options),
+        Some(Command::Route53Id(options)) => route53_keys::store_id(&options),
+        Some(Command::Route53Key(options)) => route53_keys::store_key(&options),
+        Some(Command::Dns(command)) => dns::run(&command),
+        Some(Command::Completions { shell }) => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Program::command(), "concoord", &mut script);
+            output::say(String::from_utf8_lossy(&script).trim_end());
+            Ok(())
+        }
+        None => {
+            output::say(Program::command().render_help().to_string().trim_end());
+            Ok(())
+        }
+    }
+    .map(|()| 0)
+}
+
+/// Converts the name of the subcommand to lower case, because it may be written in any case.
+fn with_lower_case_command<A>(arguments: A) -> Vec<OsString>
+where
+    A: IntoIterator,
+    A::Item: Into<OsString>,
+{
+    let mut arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    // Leave other words as they are, so that error messages quote what the user has written.
+    if let Some(name) = arguments.get_mut(1)
+        && let Some(lower) = name.to_str().map(str::to_lowercase)
+        && Program::command().find_subcommand(&lower).is_some()
+    {
+        *name = lower.into();
+    }
+    arguments
+}
+
+/// Parses a number of seconds: `10`, `0.5`.
+fn seconds(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().map_err(|_| "write a number of seconds, such as 10 or 0.5")?;
+    match Duration::try_from_secs_f64(seconds) {
+        Ok(duration) if !duration.is_zero() => Ok(duration),
+        Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
+    }
+}
+
+/// Parses the addresses of replicas: `host:port, host:port`, or domain names. Looking up the names
+/// may take `timeout`.
+fn addresses(text: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
+    Ok(text.parse::<Bootstrap>()?.look_up(timeout)?)
+}
+
+/// Creates the runtime for commands with sockets. It has one thread.
+fn runtime() -> Result<LocalRuntime, Failure> {
+    concoord_server::runtime()
+        .map_err(|error| Failure::failed(format!("can't start the runtime: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::exit::Exit;
+    use super::*;
+
+    #[test]
+    fn command_line_is_valid() {
+        Program::command().debug_assert();
+    }
+
+    #[test]
+    fn subcommand_may_be_written_in_any_case() {
+        let arguments = with_lower_case_command(["concoord", "RePlica", "-o", "A.B"]);
+        assert_eq!(arguments, ["concoord", "replica", "-o", "A.B"]);
+        let arguments = with_lower_case_command(["concoord", "Nothing"]);
+        assert_eq!(arguments, ["concoord", "Nothing"]);
+    }
+
+    #[test]
+    fn replicas_are_named_by_address_and_port() {
+        let expected: Vec<SocketAddr> =
+            vec![([127, 0, 0, 1], 14000).into(), ([127, 0, 0, 1], 14001).into()];
+        let addresses = |text| addresses(text, LOOK_UP_TIMEOUT);
+        assert_eq!(addresses("127.0.0.1:14000, 127.0.0.1:14001").unwrap(), expected);
+        assert_eq!(addresses("127.0.0.1,127.0.0.1:14001").unwrap(), expected);
+        for text in ["", "127.0.0.1:14000,", "127.0.0.1:99999", "no host:1"] {
+            assert_eq!(addresses(text).unwrap_err().exit, Exit::Usage, "{text}");
+        }
+        let failure = addresses("name.invalid").unwrap_err();
+        assert_eq!(failure.exit, Exit::Unreachable);
+        assert!(failure.message.contains("name.invalid: "), "{}", failure.message);
+    }
+
+    #[test]
+    fn name_of_a_lock_may_begin_with_a_dash() {
+        for (given, name, command) in [
+            (&["deploy", "--", "make", "--", "-b"][..], "deploy", &["make", "--", "-b"][..]),
+            (&["--timeout", "5", "--", "-name", "--", "make", "-b"], "-name", &["make", "-b"]),
+        ] {
+            let words = ["concoord", "lock"].iter().chain(given);
+            let Some(Command::Lock(lock)) = Program::try_parse_from(words).unwrap().command else {
+                panic!("{given:?} is not parsed as a lock command")
+            };
+            assert_eq!(
+                (lock.common.name.as_str(), lock.common.command()),
+                (name, &to_os(command)[..])
+            );
+        }
+        for wrong in [&["deploy"][..], &["deploy", "--"], &["--", "-name"]] {
+            let words = ["concoord", "lock"].iter().chain(wrong);
+            assert!(Program::try_parse_from(words).is_err(), "{wrong:?}");
+        }
+    }
+
+    fn to_os(words: &[&str]) -> Vec<OsString> {
+        words.iter().map(OsString::from).collect()
+    }
+
+    #[test]
+    fn seconds_are_greater_than_zero() {
+        assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
+        for text in ["0", "-1", "NaN", "inf", "ten", ""] {
+            assert!(seconds(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! `concoord objects`: lists, shows and removes objects.
+
+use std::time::Duration;
+
+use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
+use concoord_gateway::json::to_json;
+use concoord_protocol::message::{DESCRIBE, LIST};
+use concoord_server::observe::escape;
+use serde_json::{Value as Json, json};
+
+use super::cluster_options::ClusterOptions;
+use super::exit::Failure;
+use super::locks::{self, full_class};
+use super::output::{say_result, table};
+use super::seconds;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// How long to wait for each reply, in seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10", global = true)]
+    timeout: Duration,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// List objects (the default)
+    List {
+        /// Name of the class [default: all classes]
+        #[arg(default_value = "")]
+        class: String,
+    },
+    /// Show an object with its holders and waiters
+    Show(Object),
+    /// Remove an object: waiting calls raise an exception, and the next call creates a new object
+    Remove(Object),
+}
+
+#[derive(Debug, clap::Args)]
+struct Object {
+    /// Name of the class, such as booking.Booking; built-in ones may be short, such as Lock
+    class: String,
+    /// Name of the object [default: the one without a name]
+    #[arg(default_value = "")]
+    name: String,
+}
+
+impl Object {
+    fn name(&self) -> ObjectName {
+        ObjectName { class: full_class(&self.class), name: self.name.clone() }
+    }
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let timeout = options.timeout;
+    let client = Client::connect(
+        &options.cluster.bootstrap(),
+        ClientOptions { timeout, ..ClientOptions::default() },
+    )?;
+    match &options.action {
+        None => list(&client, options, ""),
+        Some(Action::List { class }) => list(&client, options, &full_class(class)),
+        Some(Action::Show(object)) => show(&client, options, object.name()),
+        Some(Action::Remove(object)) => remove(&client, options, object.name()),
+    }
+}
+
+/// Calls a method that the cluster itself provides. The default name stands for the whole cluster.
+pub(crate) fn call(
+    client: &Client,
+    object: ObjectName,
+    method: &str,
+    positional: Vec<Value>,
+    timeout: Duration,
+) -> Result<Value, Failure> {
+    let arguments = Arguments { positional, keyword: vec![] };
+    let call_options = CallOptions { object: Some(object), ..CallOptions::default() };
+    Ok(client.call_as(&call_options, method, &arguments, timeout, &mut || false)?)
+}
+
+/// Calls a method of the cluster that returns a limited number of objects, until it has returned
+/// all. `arguments` returns those of the request that continues after the last object.
+pub(crate) fn call_for_all(
+    client: &Client,
+    method: &str,
+    arguments: impl Fn(Option<&Value>) -> Vec<Value>,
+    timeout: Duration,
+) -> Result<Vec<Value>, Failure> {
+    let mut all = Vec::new();
+    loop {
+        let page = call(client, ObjectName::default(), method, arguments(all.last()), timeout)?;
+        let Value::List(page) = page else { return Err(unexpected_answer()) };
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
+    let after = |last: Option<&Value>| vec![class.into(), last.cloned().unwrap_or(Value::None)];
+    let all = call_for_all(client, LIST, after, options.timeout)?;
+    let mut objects = Vec::new();
+    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
+    for object in &all {
+        let Value::Tuple(names) = object else { return Err(unexpected_answer()) };
+        let [class, name] = names.as_slice() else { return Err(unexpected_answer()) };
+        objects.push(json!({ "class": text(class), "name": text(name) }));
+        rows.push(vec![text(class), text(name)]);
+    }
+    say_result(options.json, &Json::Array(objects), &table(&rows));
+    Ok(())
+}
+
+fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
+    let description = call(client, object, DESCRIBE, vec![], options.timeout)?;
+    // Holders and waiters get a table of their own.
+    let parties = locks::rows(&description, &[]);
+    let Value::Map(description) = description else { return Err(unexpected_answer()) };
+    let fields = description.iter().map(|(name, value)| (text(name), to_json(value))).collect();
+    let rows: Vec<Vec<String>> = description
+        .iter()
+        .filter(|(name, _)| !["holders", "waiters"].contains(&text(name).as_str()))
+        .map(|(name, value)| [name, value].map(text).to_vec())
+        .collect();
+    let mut shown = table(&rows);
+    if !parties.is_empty() {
+        shown += &format!("\n\n{}", table(&[vec![locks::head(&[])], parties].concat()));
+    }
+    say_result(options.json, &Json::Object(fields), &shown);
+    Ok(())
+}
+
+fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
+    let name = escape::line(&object.to_string());
+    let existed = call(client, object, "__concoordremove__", vec![], options.timeout)?;
+    let existed = existed == Value::Bool(true);
+    let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };
+    say_result(options.json, &json!({ "removed": existed }), &done);
+    Ok(())
+}
+
+/// Returns a string as it is, and other values as JSON.
+pub(crate) fn text(value: &Value) -> String {
+    if let Value::Str(text) = value { text.clone() } else { to_json(value).to_string() }
+}
+
+pub(crate) fn unexpected_answer() -> Failure {
+    Failure::failed("the replica sent an unexpected answer: it has another version")
+}

@@ -1,0 +1,542 @@
+//! `concoord replica`: runs a replica until it is stopped.
+
+use std::cell::Cell;
+use std::env;
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::builder::RangedI64ValueParser;
+use concoord::tokio::Client;
+use concoord::{Bootstrap, Error, Options as ClientOptions};
+use concoord_auth::{Credentials, KeyStore};
+use concoord_core::builtin;
+use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
+use concoord_protocol::address::Address;
+use concoord_route53::Route53Spec;
+use concoord_server::RunError;
+use concoord_server::net::own_address::local_address;
+use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
+use concoord_server::observe::logging;
+use concoord_server::storage::{is_unlocked, stored_class};
+use rustix::process::{Pid, Signal, getppid};
+use strsim::jaro_winkler;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use super::address_options::{AddressOptions, host_address};
+use super::cluster_options::{KeyOption, with_key};
+use super::exit::{Exit, Failure};
+use super::output::{note, say};
+use super::replica_connection::ReplicaConnection;
+use super::{python, runtime, seconds};
+
+/// How often a replica that finds no member to join says so.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a replica without `-o` asks for the class of the cluster.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Similarity of two names, between 0 and 1, above which one is probably meant to be the other.
+const SIMILARITY_MIN: f64 = 0.85;
+
+/// Timeout for the test connection to a member, and for looking up its name.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timeout for looking up the domain of `-n`, and for connecting to each of its addresses.
+const DOMAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
+                  that are all listed in the same -b found a cluster together if there is none.",
+    after_long_help = super::EXIT_CODES
+)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    address: AddressOptions,
+    /// address:port of a replica to join, or several separated by commas, or their domain name
+    #[arg(short, long, value_name = "BOOTSTRAP")]
+    boot: Option<String>,
+    /// Class of the first object, such as booking.Booking; repeat the option to host other classes
+    /// [default: the classes of the data folder, the backup, or the cluster of -b]
+    #[arg(short, long, value_name = "OBJECTNAME")]
+    objectname: Vec<String>,
+    /// address:port of a logger to which log records are sent
+    #[arg(short, long)]
+    logger: Option<String>,
+    /// Log debug records
+    #[arg(short, long)]
+    debug: bool,
+    /// Write all changes to the disk, so that acknowledged calls survive any crash
+    #[arg(short, long)]
+    writetodisk: bool,
+    /// Data folder; implies -w [default: ~/.local/state/concoord/PORT]
+    #[arg(long, value_name = "FOLDER")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) key: KeyOption,
+    /// Append the audit log to this file, as JSON lines [default: the ordinary log]
+    #[arg(long, value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Serve metrics to other hosts at this address, without authentication
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    metrics: Option<SocketAddr>,
+    /// The Python that hosts the classes; repeat the option before an upgrade to another Python
+    #[arg(long)]
+    python: Vec<PathBuf>,
+    /// How long a call of a Python object may take [default: 30]
+    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    apply_timeout: Option<Duration>,
+    /// How long a client may be silent before its session expires [default: 10]
+    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    session_timeout: Option<Duration>,
+    /// How long a replica may be silent before it is removed [default: 10; never with -w]
+    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    dead_timeout: Option<Duration>,
+    /// End when this parent process does; for `concoord dev`
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+    /// Remain a learner, which has no vote, until `concoord members promote`
+    #[arg(long, requires = "boot")]
+    learner: bool,
+    /// Be a witness, which votes and stores the log, but has no object and serves no calls
+    #[arg(
+        long,
+        requires = "boot",
+        conflicts_with_all = [
+            "learner", "python", "apply_timeout", "session_timeout", "dead_timeout", "peer_death"
+        ]
+    )]
+    witness: bool,
+    /// What proves, in a cluster of two replicas, that the other one is dead [default: process]
+    #[arg(long, value_enum, value_name = "PROOF")]
+    peer_death: Option<PeerDeath>,
+    /// Domain under which clients find the replicas; this replica answers DNS queries for it
+    #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
+    domainname: Option<String>,
+    /// Update the records of the domain in Amazon Route 53, instead of answering DNS queries
+    #[arg(short, long, requires = "domainname")]
+    route53: bool,
+    /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
+    #[arg(long, value_name = "ID", requires = "route53")]
+    hosted_zone: Option<String>,
+    /// Seconds that resolvers may cache the records [default: 5]
+    #[arg(long, value_name = "SECONDS", requires = "domainname", value_parser = ttl())]
+    dns_ttl: Option<u32>,
+    /// Address for DNS queries, or several separated by commas [default: that of the replica]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        requires = "domainname",
+        conflicts_with = "route53",
+        value_delimiter = ','
+    )]
+    dns_addr: Vec<IpAddr>,
+    /// Port for DNS queries [default: 53]
+    #[arg(long, value_name = "PORT", requires = "domainname", conflicts_with = "route53", value_parser = clap::value_parser!(u16).range(1..))]
+    dns_port: Option<u16>,
+}
+
+/// How long resolvers may cache a record, in seconds. It is short, because members change.
+pub(crate) const DNS_TTL: u32 = 5;
+
+/// Parses a time to live: at most one day.
+pub(crate) fn ttl() -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=86_400)
+}
+
+/// What proves that a peer is dead.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum PeerDeath {
+    /// The end of its process, which the kernel reports on the same host
+    Process,
+    /// Also connections that its host refuses; use this only without a firewall or proxy in between
+    Refused,
+    /// Nothing: replicas on one host behave as if they had different hosts, for tests
+    None,
+}
+
+/// Runs a replica. With a backup, it starts a new cluster from there.
+pub(crate) fn run(
+    options: &Options,
+    installed: Option<PathBuf>,
+    backup: Option<Backup>,
+) -> Result<(), Failure> {
+    options.parent.map(end_with_parent).transpose()?;
+    options.objectname.iter().try_for_each(|class| check_spelling(class))?;
+    let boot_text =
+        options.boot.clone().or_else(|| running_cluster(options).filter(|_| backup.is_none()));
+    let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
+    let key_file = key_file(options, boot.as_ref())?;
+    let (listener, address) = options.address.listen(boot.as_ref())?;
+    let listening = listener.local_addr().map_err(Failure::failed)?;
+    let data_dir = data_folder(options, listening.port())?;
+
+    let _logging = logging::start(options.debug, options.logger.as_deref(), &address.to_string())
+        .map_err(Failure::usage)?;
+    let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
+    let known_class = match (options.objectname.first(), &backup) {
+        (Some(class), _) => Some(class.clone()),
+        (None, Some(backup)) => Some(backup.metadata.class.clone()),
+        (None, None) => data_dir.as_deref().and_then(stored_class),
+    };
+    let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
+    let mut config = configure(options, address, boot, object(options, class, installed));
+    config.data_dir = data_dir;
+    config.restore = backup;
+    config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
+    config.key_file = key_file;
+    if let Some(domain) = options.domainname.clone().filter(|_| !options.route53) {
+        let own = Some(listening)
+            .filter(|it| !it.ip().is_unspecified())
+            .or_else(|| local_address(&config.advertise));
+        config.dns =
+            Some(name_server(options, domain, own.map_or_else(host_address, |own| own.ip()))?);
+    }
+    // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
+    // member, and would then create no cluster.
+    let is_new = config
+        .data_dir
+        .as_ref()
+        .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
+    let may_create = is_new && !options.learner && !options.witness;
+    // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
+    let boot = boot_text.filter(|_| config.founders.is_empty());
+    runtime()?.block_on(async {
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
+        // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
+        // call.
+        let serving = serve(listener, config, boot, may_create);
+        let served = tokio::task::spawn_local(serving).await;
+        served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    })
+}
+
+fn end_with_parent(parent: i32) -> Result<(), Failure> {
+    concoord_os::signal_on_parent_death(Signal::KILL).map_err(Failure::failed)?;
+    // The parent may have died before the request above.
+    if getppid() != Pid::from_raw(parent) {
+        return Err(Failure::failed("the parent process has ended"));
+    }
+    Ok(())
+}
+
+/// Returns the domain of `-n`, if a cluster with the same key answers there. A replica without `-b`
+/// then joins that cluster. Otherwise a restart at a new address would create a second cluster
+/// under the same domain.
+fn running_cluster(options: &Options) -> Option<String> {
+    let domain = options.domainname.clone()?;
+    ReplicaConnection::open(&with_key(&domain, &options.key.credentials().path()), DOMAIN_TIMEOUT)
+        .ok()?;
+    note(format!("A cluster already runs at {domain}, so this replica does not create one."));
+    Some(domain)
+}
+
+/// Asks the cluster for the class of its default object, until a member answers.
+fn ask_for_class(boot: Option<&str>) -> Result<String, Failure> {
+    let boot = boot.ok_or_else(|| {
+        Failure::usage("name a class with -o to start a cluster, or a replica with -b to join one")
+    })?;
+    let mut last_message = String::new();
+    loop {
+        match ReplicaConnection::open(boot, CONNECT_TIMEOUT) {
+            Ok(connection) => return Ok(connection.class),
+            Err(Failure { message, .. }) if message != last_message => {
+                note(format!("No replica to join yet: {message}. Trying again."));
+                last_message = message;
+            }
+            Err(_) => {}
+        }
+        std::thread::sleep(ASK_INTERVAL);
+    }
+}
+
+/// Returns the path of the key file, and creates the file if necessary. It must exist before
+/// clients can connect.
+fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Failure> {
+    let credentials = match boot {
+        Some(boot) if !options.key.is_given() => boot.credentials().clone(),
+        _ => options.key.credentials(),
+    };
+    let path = credentials.path();
+    // A new key would not match the key of another host. So create the default file only if `-b`
+    // names no other host: the first replica may be about to start here, with the same file.
+    let is_local = |boot: &Bootstrap| boot.entries().iter().all(|it| local_address(it).is_some());
+    match (credentials, boot) {
+        (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
+        (_, Some(boot)) if !path.exists() && !is_local(boot) => {
+            return Err(Failure::failed(format!(
+                "{} does not exist, and all replicas need the same key. Run this on a host that has \
+                 the key, or on any host if the cluster is new: `concoord key show | ssh HOST \
+                 concoord key add`",
+                path.display()
+            )));
+        }
+        _ => KeyStore::load_or_create(&path),
+    }?;
+    Ok(path)
+}
+
+fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
+    let listener = TcpListener::bind(address).map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --metrics"))
+    })?;
+    listener.set_nonblocking(true).map_err(Failure::failed)?;
+    Ok(listener)
+}
+
+/// Fails if the class is a mistyped built-in one, and names that one.
+pub(crate) fn check_spelling(class: &str) -> Result<(), Failure> {
+    if !class.starts_with("concoord.object.") || builtin::built_in(class).is_some() {
+        return Ok(());
+    }
+    let name = |class: &str| class.rsplit('.').next().unwrap_or_default().to_lowercase();
+    let similarity = |known: &str| jaro_winkler(&name(known), &name(class));
+    let closest = concoord_protocol::builtin::class_names()
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    match closest.filter(|closest| similarity(closest) > SIMILARITY_MIN) {
+        Some(closest) => {
+            let text = format!("there is no class {class}: did you mean {closest}?");
+            Err(Failure::new(Exit::Object, text))
+        }
+        // The package has more classes, which the worker loads.
+        None => Ok(()),
+    }
+}
+
+/// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
+/// `-b`, this replica would create a cluster.
+async fn serve(
+    listener: tokio::net::TcpListener,
+    config: ReplicaConfig,
+    boot: Option<String>,
+    may_create: bool,
+) -> Result<(), Failure> {
+    let address = config.advertise.clone();
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
+    let mut signalled = async move || {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let stop = async {
+        signalled().await;
+        tokio::task::spawn_local(async move {
+            signalled().await;
+            // 128 plus SIGINT, as shells return it.
+            std::process::exit(130);
+        });
+    };
+    let is_serving = Cell::new(false);
+    let is_witness = config.object.witness;
+    let on_serving = || {
+        is_serving.set(true);
+        report_serving(&address, is_witness);
+    };
+    let running = concoord_server::run(listener, config, on_serving, stop);
+    // The address in `-b` may be wrong, so print regularly why the replica still waits.
+    let joining = report_waiting(boot.as_deref(), &address, may_create, &is_serving);
+    let ended = tokio::select! {
+        ended = running => ended,
+        () = joining => unreachable!("it never returns"),
+    };
+    match ended {
+        Ok(reason) => {
+            tracing::info!("{reason}");
+            Ok(())
+        }
+        Err(error) => Err(failure(&error)),
+    }
+}
+
+/// Reports to users, scripts and systemd that the replica is ready.
+fn report_serving(address: &Address, is_witness: bool) {
+    if is_witness {
+        say(format!("WITNESS-{address} connected."));
+        tracing::info!("{address} votes as a witness and serves no calls");
+    } else {
+        say(format!("REPLICA-{address} connected."));
+        tracing::info!("calls are served at {address}");
+    }
+    if let Err(error) = notify_systemd() {
+        tracing::warn!("systemd could not be notified that calls are served: {error}");
+    }
+}
+
+/// Notifies systemd that calls are served, if it has started this process and wants to know. See
+/// sd_notify(3).
+fn notify_systemd() -> io::Result<()> {
+    let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match path.as_bytes().strip_prefix(b"@") {
+        Some(name) => concoord_os::abstract_address(name)?,
+        None => net::SocketAddr::from_pathname(&path)?,
+    };
+    net::UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
+}
+
+fn failure(error: &RunError) -> Failure {
+    let exit = match error {
+        RunError::Config(_) => Exit::Usage,
+        RunError::Object(_) => Exit::Object,
+        RunError::Storage(_) => Exit::Storage,
+        RunError::Keys(_) | RunError::System(_) | RunError::Stopped(_) => Exit::Failed,
+    };
+    Failure::new(exit, name_options(error.to_string()))
+}
+
+/// Replaces names of configuration fields in a message by those of the options.
+fn name_options(message: String) -> String {
+    ["apply", "session", "dead"].into_iter().fold(message, |message, which| {
+        message.replace(&format!("{which}_timeout"), &format!("--{which}-timeout"))
+    })
+}
+
+/// Prints regularly why the replica at that address may not have joined, until it serves calls. Never
+/// returns.
+async fn report_waiting(
+    boot: Option<&str>,
+    address: &Address,
+    may_create: bool,
+    is_serving: &Cell<bool>,
+) {
+    let started = Instant::now();
+    let advice =
+        if may_create { " If there is no cluster yet, omit -b to create one." } else { "" };
+    while let Some(boot) = boot.filter(|_| !is_serving.get()) {
+        let options = ClientOptions { timeout: CONNECT_TIMEOUT, ..ClientOptions::default() };
+        let connected = Client::connect(boot, options).await;
+        if is_serving.get() {
+            break;
+        }
+        if let Err(Error::Unreachable { attempts, .. }) = connected {
+            note(format!("No replica to join yet ({attempts}); trying again.{advice}"));
+        } else if let Err(Error::Denied(_)) = connected {
+            note(
+                "Waiting for the key of the cluster. Run on a member: `concoord key show | ssh HOST concoord key add`",
+            );
+        } else if started.elapsed() >= REMINDER_INTERVAL {
+            note(format!(
+                "Still joining. The leader must be able to connect to {address}; its log says if it \
+                 can't."
+            ));
+        }
+        sleep(REMINDER_INTERVAL).await;
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Opens the sockets of the name server and returns its settings.
+fn name_server(options: &Options, domain: String, own: IpAddr) -> Result<DnsSpec, Failure> {
+    // Not all addresses of the host: its own resolver may use the port on one of them.
+    let ips = if options.dns_addr.is_empty() { &[own][..] } else { &options.dns_addr };
+    let port = options.dns_port.unwrap_or(PORT);
+    let sockets =
+        DnsSockets::open(ips, port, &domain).map_err(|error| Failure::new(Exit::Bind, error))?;
+    Ok(DnsSpec { domain, ttl: options.dns_ttl.unwrap_or(DNS_TTL), sockets })
+}
+
+fn configure(
+    options: &Options,
+    address: Address,
+    boot: Option<Bootstrap>,
+    object: ObjectSpec,
+) -> ReplicaConfig {
+    let mut config = ReplicaConfig::new(address, object);
+    if let Some(boot) = boot {
+        let mut entries = boot.entries();
+        if entries.len() == 1 || !entries.contains(&config.advertise) {
+            // The list names only other replicas: join their cluster.
+            config.bootstrap = boot.addresses().into_iter().map(Address::Ip).collect();
+            config.join_names = boot.has_names().then_some(boot);
+        } else if options.learner || options.witness {
+            // A learner or a witness can't found a cluster, so it joins through the others.
+            entries.retain(|other| *other != config.advertise);
+            config.bootstrap = entries;
+        } else {
+            // The list contains this replica, which makes it a founder.
+            config.founders = entries;
+        }
+    }
+    config.removes_durable = options.dead_timeout.is_some();
+    config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
+    config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
+    config.audit_log.clone_from(&options.audit_log);
+    config.learner = options.learner;
+    config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
+    config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
+    if let Some(domain) = options.domainname.clone().filter(|_| options.route53) {
+        config.route53 = Some(Route53Spec {
+            domain,
+            hosted_zone: options.hosted_zone.clone(),
+            ttl: options.dns_ttl.unwrap_or(DNS_TTL),
+        });
+    }
+    config
+}
+
+/// Returns the data folder of a durable replica. The default depends neither on the current folder
+/// nor on the IP address, which may both change. The port tells the replicas of one host apart.
+fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure> {
+    if options.data_dir.is_some() || !options.writetodisk {
+        return Ok(options.data_dir.clone());
+    }
+    let candidates = [
+        env::var_os("XDG_STATE_HOME").map(PathBuf::from),
+        env::home_dir().map(|home| home.join(".local/state")),
+    ];
+    let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
+    let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
+    let folder_of = |port| state.join(format!("concoord/{port}"));
+    // Another program may have taken the port of a stopped replica. Don't start an empty replica on
+    // the next port instead.
+    let has_state = |port| stored_class(&folder_of(port)).is_some();
+    let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
+    if !has_state(port)
+        && let Some(busy) = options.address.skipped_ports(port).find(is_stopped)
+    {
+        let text = format!(
+            "port {busy} is in use, and {} belongs to it: free the port, or choose one with -p",
+            folder_of(busy).display()
+        );
+        return Err(Failure::new(Exit::Bind, text));
+    }
+    Ok(Some(folder_of(port)))
+}
+
+fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
+    let default = [python::choose(None, installed.as_deref())];
+    let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
+    let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
+    let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
+    worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
+    ObjectSpec { class, worker, witness: options.witness }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_mistyped_built_in_classes_are_refused() {
+        for wrong in ["counters.Counter", "counter.Counters", "counter", "Counter"] {
+            let failure = check_spelling(&format!("concoord.object.{wrong}")).unwrap_err();
+            assert_eq!(failure.exit, Exit::Object);
+            let end = ": did you mean concoord.object.counter.Counter?";
+            assert!(failure.message.ends_with(end), "{}", failure.message);
+        }
+        // Python hosts these.
+        for class in ["bank.Bank", "binarytree.BinaryTree", "jobmanager.JobManager", "stack.Stack"]
+        {
+            check_spelling(&format!("concoord.object.{class}")).unwrap();
+        }
+        for class in concoord_protocol::builtin::class_names().chain(["counters.Counter"]) {
+            check_spelling(class).unwrap();
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
+
+mod backup_io;
+
+use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use concoord_auth::{KeyStore, Signature, Signed};
+use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_core::format::snapshot_file::{self, SnapshotError, Writer};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
+use concoord_server::date::utc;
+use concoord_server::node::config::{Backup, FieldMatching};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value as Json, json};
+
+use self::backup_io::{BackupOutput, open_input};
+use super::cluster_options::{ClusterOptions, KeyOption};
+use super::exit::{Exit, Failure};
+use super::output::{fields, note, note_result, say_result};
+use super::replica_connection::ReplicaConnection;
+use super::{replica, seconds};
+
+/// Maximum bytes of one read or write of the file.
+const BUFFER_BYTES: usize = 256 << 10;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Write a backup of a running cluster to a file
+    #[command(after_long_help = super::EXIT_CODES)]
+    Save(Save),
+    /// Start the first replica of a new cluster from a backup
+    #[command(after_long_help = super::EXIT_CODES)]
+    Restore(Restore),
+    /// Check a backup and show what it contains
+    #[command(after_long_help = super::EXIT_CODES)]
+    Show(Show),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Save {
+    /// The file to write, or - for standard output
+    file: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// How long the replica may send nothing, in seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// A file that `concoord snapshot save` wrote, or - for standard input
+    file: PathBuf,
+    /// Restore the backup even if none of your keys has signed it. It can run code as this user
+    #[arg(long)]
+    trust: bool,
+    /// Migrate without the backup's own code. Values are wrong if a data class has changed
+    #[arg(long, requires = "objectname")]
+    by_position: bool,
+    #[command(flatten)]
+    options: Box<replica::Options>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Show {
+    /// A file that `concoord snapshot save` wrote, or - for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    key: KeyOption,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
+    match command {
+        Command::Save(options) => save(options),
+        Command::Restore(Restore { file, trust, by_position, options }) => {
+            let key_file = options.key.credentials().path();
+            let ((metadata, snapshot), signer) = read(file, &key_file)?;
+            if signer.is_none() && !trust {
+                let text = format!(
+                    "no key in {} has signed {}, and a backup can run code. If you know its \
+                     origin, use --trust, or name the key file of its cluster with --key",
+                    key_file.display(),
+                    name(file, "input")
+                );
+                return Err(Failure::new(Exit::Refused, text));
+            }
+            let fields =
+                if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
+            replica::run(options, installed, Some(Backup { metadata, snapshot, fields }))
+        }
+        Command::Show(Show { file, key, json }) => {
+            let ((metadata, snapshot), signer) = read(file, &key.credentials().path())?;
+            let object_bytes = snapshot.object.as_ref().map(|object| object.len() as u64);
+            let shown = describe(&metadata, &snapshot, object_bytes, signer)?;
+            say_result(*json, &shown, &fields(&shown));
+            Ok(())
+        }
+    }
+}
+
+type Contents = (SnapshotMetadata, Snapshot);
+
+/// Requests a backup from a replica, writes it, and prints its description.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
+fn save(options: &Save) -> Result<(), Failure> {
+    let file = options.file.as_path();
+    let unwritten = |error| not_written(file, &error);
+    let output = BackupOutput::open(file).map_err(unwritten)?;
+    let print = if output.is_standard_output() { note_result } else { say_result };
+    let mut connection = ReplicaConnection::open(&options.cluster.bootstrap(), options.timeout)?;
+    connection.send(&Request::Backup).map_err(broken)?;
+    let (metadata, header) = loop {
+        match connection.receive(options.timeout).map_err(broken)? {
+            Answer::Backup(metadata, header) => break (metadata, header),
+            Answer::Admin(AdminResponse::Refused(reason)) => {
+                return Err(Failure::new(Exit::Refused, reason));
+            }
+            Answer::NoBackup(reason) => return Err(Failure::failed(reason)),
+            _ => {}
+        }
+    };
+    let Some(bytes) = header.bytes() else {
+        return Err(Failure::failed("the replica announced an invalid size of the backup"));
+    };
+
+    let keys = KeyStore::load(&options.cluster.credentials()?.path()).map_err(|error| {
+        note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
+    });
+    let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
+
+    let buffer = BufWriter::with_capacity(BUFFER_BYTES, output);
+    let signed = Signed::new(key, buffer);
+    let mut writer = Writer::begin(&metadata, &header, signed).map_err(unwritten)?;
+    let progress = progress(bytes);
+    // The description at the end needs the state, but not the object, which may be large.
+    let mut state = BytesMut::new();
+    while progress.position() < bytes {
+        if let Answer::Part(part) = connection.receive(options.timeout).map_err(broken)? {
+            writer.push(&part).map_err(unwritten)?;
+            let left = usize::try_from(header.state).unwrap_or(usize::MAX) - state.len();
+            state.extend_from_slice(part.get(..left).unwrap_or(&part));
+            progress.inc(part.len() as u64);
+        }
+    }
+    progress.finish_and_clear();
+    finish(writer).map_err(unwritten)?;
+
+    let SnapshotHeader { index, term, object, .. } = header;
+    let snapshot = Snapshot { index, term, state: state.freeze(), object: None };
+    let shown = describe(&metadata, &snapshot, object, key.map(|key| key.public().id()))?;
+    print(options.json, &shown, &fields(&shown));
+    Ok(())
+}
+
+fn finish(writer: Writer<Signed<BufWriter<BackupOutput>>>) -> io::Result<()> {
+    writer.end()?.finish()?.into_inner()?.finish()
+}
+
+/// Names a file in a message. `stream` is the standard stream that `-` stands for.
+fn name(file: &Path, stream: &str) -> String {
+    if file == Path::new("-") { format!("standard {stream}") } else { file.display().to_string() }
+}
+
+fn not_written(file: &Path, error: &io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::InvalidData {
+        return Failure::failed("the backup was damaged during the transfer: save it again");
+    }
+    Failure::failed(format!("{} can't be written: {error}", name(file, "output")))
+}
+
+fn broken(error: io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::TimedOut {
+        return Failure::new(
+            Exit::NotReady,
+            "the replica sent no backup in time: `concoord status` shows whether it has a quorum",
+        );
+    }
+    let message = format!("the connection to the replica broke ({error}): save the backup again");
+    Failure::new(Exit::Unreachable, message)
+}
+
+/// Creates a progress bar. It is visible only on a terminal.
+fn progress(bytes: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec}");
+    ProgressBar::new(bytes).with_style(style.expect("the template is valid"))
+}
+
+/// Reads a backup. Returns it with the id of the key that has signed it, if the key file
+/// contains it.
+fn read(file: &Path, key_file: &Path) -> Result<(Contents, Option<String>), Failure> {
+    let name = name(file, "input");
+    let unreadable = |error| Failure::failed(format!("{name} can't be read: {error}"));
+    let mut opened = open_input(file).map_err(unreadable)?;
+    let bytes = opened.seek(SeekFrom::End(0)).map_err(unreadable)?;
+    let signature = Signature::read(&mut opened).map_err(unreadable)?;
+    let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
+    let reader = BufReader::with_capacity(BUFFER_BYTES, opened.take(bytes));
+
+    // Without a file of keys, none of them has signed the backup.
+    let keys = KeyStore::load(key_file).ok();
+    let signed_by = signature.as_ref().zip(keys.as_ref());
+    let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
+    let mut signed = Signed::new(signer, reader);
+    let backup = snapshot_file::read(&mut signed, bytes).map_err(|error| {
+        let flaw = match error {
+            SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                format!("it is incomplete: it ends at byte {bytes}")
+            }
+            // The file differs already in its first bytes, which are the same in all backups.
+            SnapshotError::Damaged(0..=16) => "it is not a backup".into(),
+            SnapshotError::Damaged(at) => format!("it is damaged before byte {at}"),
+            error @ (SnapshotError::Io(_) | SnapshotError::Newer(_)) => error.to_string(),
+        };
+        Failure::failed(format!("{name} can't be used: {flaw}. Try another copy of it"))
+    })?;
+    if signer.is_some() && !signature.is_some_and(|signature| signed.is_genuine(&signature)) {
+        let text = format!("{name} can't be used: it was changed after it was signed");
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    Ok((backup, signer.map(|key| key.public().id())))
+}
+
+fn describe(
+    metadata: &SnapshotMetadata,
+    snapshot: &Snapshot,
+    object_bytes: Option<u64>,
+    signer: Option<String>,
+) -> Result<Json, Failure> {
+    let SnapshotSummary { view, sessions, calls, code, .. } =
+        snapshot.summary().map_err(Failure::failed)?;
+    Ok(json!({
+        "object": metadata.class,
+        "code": code.fingerprint,
+        "cluster": view.cluster.to_string(),
+        "recovery_epoch": view.recovery_epoch,
+        "index": snapshot.index,
+        "term": snapshot.term,
+        "members": view.voters().map(|member| member.address.clone()).collect::<Vec<_>>(),
+        "sessions": sessions,
+        "calls": calls,
+        "state_bytes": snapshot.state.len(),
+        "object_bytes": object_bytes,
+        "written": utc(metadata.written_ms),
+        "signed_by": signer,
+    }))
+}

@@ -1,0 +1,517 @@
+//! `concoord status`: shows the status of each member of a cluster.
+
+use std::thread;
+use std::time::Duration;
+
+use concoord::{Attempts, Error, Status, status_of};
+use concoord_protocol::address::Address;
+use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
+use concoord_server::date::{ago, in_words, is_recent, utc};
+use concoord_server::observe::escape;
+use serde_json::{Value as Json, json};
+
+use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
+use super::exit::{Exit, Failure};
+use super::output::{grouped, say_result, table};
+use super::{addresses, seconds};
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// How long to wait for each replica, in seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "2")]
+    timeout: Duration,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let mut divergences = Vec::new();
+    show_cluster(&options.cluster.bootstrap(), options.timeout, |view, answers| {
+        divergences = find_divergences(view, answers);
+        say_result(options.json, &to_json(view, answers), &to_text(view, answers));
+    })?;
+    if divergences.is_empty() {
+        return Ok(());
+    }
+    let message = format!("replicas have diverged: {}", list(&divergences));
+    Err(Failure::new(Exit::Diverged, message))
+}
+
+/// A diverged replica, and how it differs.
+type Divergence = (Address, String);
+
+/// Finds diverged replicas. It uses what the replicas found themselves ([`Status::divergence`]),
+/// and compares the digests of members that have applied the same entry as the leader. A digest
+/// covers the state of built-in objects; of Python objects it covers only the results of their
+/// calls.
+fn find_divergences(view: &View, answers: &[Answered<'_>]) -> Vec<Divergence> {
+    // Witnesses have no state that could diverge.
+    let statuses: Vec<&Status> = answers
+        .iter()
+        .filter_map(|(_, _, answer)| answer.as_ref().ok())
+        .filter(|status| !status.replica.witness)
+        .collect();
+    let leader_address = leader(view, answers);
+    let leader = statuses.iter().find(|status| Some(&status.replica.address) == leader_address);
+    let mut divergences = Vec::new();
+    for status in &statuses {
+        let address = status.replica.address.clone();
+        if !status.divergence.is_empty() {
+            divergences.push((address, escape::line(&status.divergence)));
+        } else if let Some(leader) = leader
+            && has_other_state(status, leader)
+        {
+            let place = format!("{} at entry {}", leader.replica.address, leader.applied);
+            divergences.push((address, format!("its state differs from that of {place}")));
+        }
+    }
+    for removed in recently_removed(view) {
+        if removed.reason == RemovalReason::Diverged {
+            divergences
+                .push((removed.address.clone(), format!("removed {}", when_and_why(removed))));
+        }
+    }
+    divergences
+}
+
+/// Compares the digests of two replicas. Without a digest, or after different entries, they prove
+/// nothing.
+fn has_other_state(status: &Status, leader: &Status) -> bool {
+    status.digest != 0
+        && leader.digest != 0
+        && status.applied == leader.applied
+        && status.digest != leader.digest
+}
+
+fn list(divergences: &[Divergence]) -> String {
+    divergences
+        .iter()
+        .map(|(address, how)| format!("{address}: {how}"))
+        .collect::<Vec<_>>()
+        .join("; ")
+}
+
+/// Returns the members that were removed within the last day and have not been replaced.
+pub(crate) fn recently_removed(view: &View) -> impl Iterator<Item = &Removed> {
+    view.removed_unreplaced().filter(|removed| is_recent(removed.at_ms))
+}
+
+/// Returns when and why a member was removed: `3 min ago: no contact within --dead-timeout`.
+pub(crate) fn when_and_why(removed: &Removed) -> String {
+    format!("{}: {}", ago(removed.at_ms), removed.reason)
+}
+
+/// Requests the status of each member of the cluster that `boot` names, and passes the answers to
+/// `show`. Fails if no member is ready for calls.
+pub(crate) fn show_cluster(
+    boot: &str,
+    timeout: Duration,
+    show: impl FnOnce(&View, &[Answered<'_>]),
+) -> Result<(), Failure> {
+    // Any member knows the others, even if it is not ready itself.
+    let first = first(boot, timeout)?;
+    let Some(view) = first.view.clone() else {
+        return Err(Failure::new(Exit::NotReady, reason(&first)));
+    };
+    let answers = ask_all(boot, &view, timeout);
+    show(&view, &answers);
+    for (member, _, answer) in &answers {
+        // A witness may be ready, too, but it serves no calls.
+        if !member.witness && answer.as_ref().is_ok_and(|status| status.ready) {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(Exit::NotReady, reason(&first)))
+}
+
+/// Returns why a replica is not ready.
+pub(crate) fn reason(status: &Status) -> String {
+    let reason = if status.reason.is_empty() { "not ready" } else { &status.reason };
+    format!("{}: {reason}", status.replica.address)
+}
+
+/// A member with its status, or why there is none.
+pub(crate) type Answered<'a> = (&'a Member, Role, Result<Status, String>);
+
+/// Returns the status of the first replica in the list that answers.
+pub(crate) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
+    let mut failures = Vec::new();
+    let mut denial = None;
+    for address in addresses(boot, timeout)? {
+        match status_of(&with_address(boot, &address), timeout) {
+            Ok(status) => return Ok(status),
+            Err(error @ Error::Denied(_)) => denial = Some(error),
+            Err(error) => failures.push(format!("{address}: {}", why(&error))),
+        }
+    }
+    if let Some(denial) = denial {
+        return Err(denial.into());
+    }
+    let message = format!("no replica answers ({}); {UNREACHABLE_ADVICE}", failures.join("; "));
+    Err(Failure::new(Exit::Unreachable, message))
+}
+
+/// Returns why one replica did not answer.
+fn why(error: &Error) -> String {
+    if let Error::Unreachable { attempts: Attempts(attempts), .. } = error
+        && !attempts.is_empty()
+    {
+        return attempts.iter().map(|(_, why)| &**why).collect::<Vec<_>>().join("; ");
+    }
+    error.to_string()
+}
+
+/// Requests the status of all members in parallel, so that this takes only one timeout.
+fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a>> {
+    thread::scope(|scope| {
+        let mut requests = Vec::new();
+        for (member, role) in &view.members {
+            let request =
+                scope.spawn(move || status_of(&with_address(boot, &member.address), timeout));
+            requests.push((member, *role, request));
+        }
+        let mut answers = Vec::new();
+        for (member, role, request) in requests {
+            let answer = request.join().expect("the request does not panic");
+            answers.push((member, role, answer.map_err(|error| why(&error))));
+        }
+        answers
+    })
+}
+
+pub(crate) fn role(member: &Member, role: Role, leader: Option<&Address>) -> &'static str {
+    match role {
+        Role::Voter if member.witness => "witness",
+        Role::Voter if leader == Some(&member.address) => "leader",
+        Role::Voter => "follower",
+        Role::Learner => "learner",
+    }
+}
+
+/// Returns the digest of a replica. Witnesses have none, and neither has a replica whose worker has
+/// unfinished calls.
+fn digest_of(status: &Status) -> Option<String> {
+    (status.digest != 0).then(|| format!("{:016x}", status.digest))
+}
+
+/// Returns the leader, according to the answer with the latest term.
+pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a Address> {
+    let latest = answers
+        .iter()
+        .filter_map(|(_, _, answer)| answer.as_ref().ok())
+        .filter(|status| status.leader.is_some())
+        .max_by_key(|status| status.term)?;
+    view.member(latest.leader?).map(|member| &member.address)
+}
+
+fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
+    let leader = leader(view, answers);
+    let head = [
+        "REPLICA", "ROLE", "APPLIED", "DIGEST", "SESSIONS", "CLIENTS", "CALLS", "CALLS/S", "UP", "",
+    ];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    for (member, rank, answer) in answers {
+        let mut row = vec![member.address.to_string(), role(member, *rank, leader).to_owned()];
+        match answer {
+            Ok(status) => row.extend([
+                status.applied.to_string(),
+                of_object(member, || digest_of(status).unwrap_or_else(|| "-".into())),
+                of_object(member, || grouped(status.sessions)),
+                grouped(status.connections),
+                of_object(member, || grouped(status.calls)),
+                of_object(member, || grouped(status.calls_per_second)),
+                in_words(status.uptime_ms / 1000),
+                status.reason.clone(),
+            ]),
+            Err(reason) => {
+                row.extend(["-"; 7].map(str::to_owned));
+                row.push(reason.clone());
+            }
+        }
+        rows.push(row);
+    }
+    for removed in recently_removed(view) {
+        let mut row = vec![removed.address.to_string(), "removed".to_owned()];
+        row.extend(["-"; 7].map(str::to_owned));
+        row.push(when_and_why(removed));
+        rows.push(row);
+    }
+    let divergences = find_divergences(view, answers);
+    let summary = if divergences.is_empty() {
+        "divergence: none found".to_owned()
+    } else {
+        format!("DIVERGED  {}", list(&divergences))
+    };
+    let class = answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &*s.class));
+    let mut text = format!(
+        "{}  {}\n{summary}\n\n{}",
+        escape::line(class.unwrap_or("?")),
+        title(view),
+        table(&rows)
+    );
+    let dns = dns_statuses(answers);
+    if !dns.is_empty() {
+        text += &format!("\n\n{}", dns.join("\n"));
+    }
+    text
+}
+
+/// Returns a line for each member that reports about its publishers of DNS records.
+fn dns_statuses(answers: &[Answered<'_>]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (member, _, answer) in answers {
+        if let Ok(status) = answer
+            && !status.dns_status.is_empty()
+        {
+            lines.push(format!("{}: {}", member.address, escape::line(&status.dns_status)));
+        }
+    }
+    lines
+}
+
+/// Returns `-` for a witness, because it has no object.
+fn of_object(member: &Member, text: impl FnOnce() -> String) -> String {
+    if member.witness { "-".into() } else { text() }
+}
+
+/// Describes the cluster. If one replica continued it alone, this includes when and why.
+pub(crate) fn title(view: &View) -> String {
+    let View { cluster, number, recovery_epoch, fork, .. } = view;
+    let mut title = format!("cluster {cluster}  view {number}  recovery epoch {recovery_epoch}");
+    if fork.cause != Cause::Started {
+        title += &format!(" ({} at {})", fork.cause, utc(fork.since_ms));
+    }
+    title
+}
+
+pub(crate) fn to_json(view: &View, answers: &[Answered<'_>]) -> Json {
+    let leader = leader(view, answers);
+    let members: Vec<Json> = answers.iter().map(|answer| member_to_json(answer, leader)).collect();
+    let divergences = find_divergences(view, answers);
+    json!({
+        "object": answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &s.class)),
+        "cluster": view.cluster.to_string(),
+        "view": view.number,
+        "version": view.version,
+        "recovery_epoch": view.recovery_epoch,
+        "since": utc(view.fork.since_ms),
+        "cause": view.fork.cause.to_string(),
+        "leader": leader,
+        "members": members,
+        "diverged": divergences.iter().map(|(address, how)| {
+            json!({ "address": address, "reason": how })
+        }).collect::<Vec<_>>(),
+        "removed": recently_removed(view).map(removed_to_json).collect::<Vec<_>>(),
+    })
+}
+
+fn member_to_json(answered: &Answered<'_>, leader: Option<&Address>) -> Json {
+    let (member, rank, answer) = answered;
+    let role = role(member, *rank, leader);
+    match answer {
+        Ok(status) => json!({
+            "address": member.address,
+            "id": member.id.to_string(),
+            "role": role,
+            "witness": member.witness,
+            "durable": member.durable,
+            "versions": status.replica.versions,
+            "ready": status.ready,
+            "reason": status.reason,
+            "view": status.view.as_ref().map(|view| view.number),
+            "term": status.term,
+            "committed": status.committed,
+            "applied": status.applied,
+            "digest": digest_of(status).filter(|_| !member.witness),
+            "verified_index": status.verified_index,
+            "sessions": status.sessions,
+            "connections": status.connections,
+            "calls": status.calls,
+            "calls_per_second": status.calls_per_second,
+            "uptime_ms": status.uptime_ms,
+            "dns": status.dns_status,
+        }),
+        Err(reason) => json!({
+            "address": member.address,
+            "id": member.id.to_string(),
+            "role": role,
+            "witness": member.witness,
+            "durable": member.durable,
+            "unreachable": reason,
+        }),
+    }
+}
+
+fn removed_to_json(removed: &Removed) -> Json {
+    json!({
+        "address": removed.address,
+        "id": removed.id.to_string(),
+        "at": utc(removed.at_ms),
+        "reason": removed.reason.to_string(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::view::{ClusterId, ForkPoint, ReplicaId};
+
+    use super::*;
+
+    fn member(number: u16) -> Member {
+        let address = Address::from(([127, 0, 0, 1], 14000 + number));
+        let id = ReplicaId(number.into());
+        Member::new(id, address)
+    }
+
+    fn status(number: u16, view: &View) -> Status {
+        Status {
+            replica: member(number),
+            class: "concoord.object.counter.Counter".into(),
+            view: Some(view.clone()),
+            leader: Some(ReplicaId(1)),
+            term: 2,
+            committed: 12,
+            applied: 12,
+            digest: 0xabc,
+            verified_index: 12,
+            divergence: String::new(),
+            sessions: 1,
+            connections: 0,
+            calls: 12_345,
+            calls_per_second: 7,
+            latencies: Vec::new(),
+            ready: true,
+            reason: String::new(),
+            uptime_ms: 61_000,
+            dns_status: String::new(),
+        }
+    }
+
+    fn view() -> View {
+        View {
+            cluster: ClusterId(0xc0ffee),
+            recovery_epoch: 0,
+            fork: ForkPoint::default(),
+            number: 3,
+            members: vec![
+                (member(0), Role::Voter),
+                (member(1), Role::Voter),
+                (member(2), Role::Learner),
+            ],
+            removed: vec![],
+            ..View::default()
+        }
+    }
+
+    #[test]
+    fn table_has_a_row_for_each_member() {
+        let view = view();
+        let (a, b, c) = (member(0), member(1), member(2));
+        let answers = [
+            (&a, Role::Voter, Ok(status(0, &view))),
+            (&b, Role::Voter, Ok(status(1, &view))),
+            (&c, Role::Learner, Err("nothing listens there".to_owned())),
+        ];
+        let expected = "\
+concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0
+divergence: none found
+
+REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS  CALLS/S  UP
+127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
+127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
+127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
+        assert_eq!(to_text(&view, &answers), expected);
+        let json = to_json(&view, &answers);
+        assert_eq!(json["leader"], "127.0.0.1:14001");
+        assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
+        assert_eq!(json["members"][0]["calls"], 12_345);
+    }
+
+    #[test]
+    fn diverged_replica_is_listed() {
+        let view = view();
+        let (a, b) = (member(0), member(1));
+        let answers = |divergence: &str, digest, applied| {
+            let other =
+                Status { digest, applied, divergence: divergence.into(), ..status(0, &view) };
+            [(&a, Role::Voter, Ok(other)), (&b, Role::Voter, Ok(status(1, &view)))]
+        };
+        let found = |answers: &[Answered<'_>]| {
+            let listed = to_json(&view, answers)["diverged"].as_array().map(Vec::len);
+            assert_eq!(listed, Some(find_divergences(&view, answers).len()));
+            list(&find_divergences(&view, answers))
+        };
+        assert_eq!(found(&answers("", 0xabc, 12)), "");
+        assert_eq!(found(&answers("", 0, 12)), "", "its worker has calls to run");
+        assert_eq!(found(&answers("", 0xdef, 11)), "", "it has applied less");
+        let of_state =
+            "127.0.0.1:14000: its state differs from that of 127.0.0.1:14001 at entry 12";
+        assert_eq!(found(&answers("", 0xdef, 12)), of_state);
+        let reported = answers("objects diverged", 0, 12);
+        assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
+        let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
+        assert!(to_text(&view, &reported).contains(line));
+    }
+
+    #[test]
+    fn removed_members_are_shown_for_a_day() {
+        let mut view = view();
+        let removed = |number, hours: u64, reason| {
+            let Member { id, address, .. } = member(number);
+            let at_ms = concoord_server::date::wall_ms() - 3_600_000 * hours;
+            Removed { id, address, at_ms, reason, divergences: 0 }
+        };
+        // The first one has been replaced, and the last one was removed too long ago.
+        view.removed = vec![
+            removed(0, 1, RemovalReason::Died),
+            removed(7, 2, RemovalReason::Silent),
+            removed(8, 25, RemovalReason::Left),
+        ];
+        let text = to_text(&view, &[]);
+        let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
+        assert_eq!(rows.len(), 1, "{text}");
+        assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
+        assert!(rows[0].ends_with("2 h ago: no contact within --dead-timeout"), "{text}");
+        assert_eq!(to_json(&view, &[])["removed"][0]["reason"], "no contact within --dead-timeout");
+        assert!(text.contains("divergence: none found"));
+
+        view.removed = vec![removed(7, 0, RemovalReason::Diverged)];
+        assert_eq!(find_divergences(&view, &[]).len(), 1, "it was removed because it diverged");
+    }
+
+    #[test]
+    fn witness_has_no_values_of_the_object() {
+        let mut view = view();
+        view.members[1].0.witness = true;
+        let witness = view.members[1].0.clone();
+        let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
+        let text = to_text(&view, &answers);
+        let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
+        assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
+        let json = to_json(&view, &answers);
+        assert_eq!(json["members"][0]["role"], "witness");
+        assert_eq!(json["members"][0]["digest"], Json::Null);
+    }
+
+    #[test]
+    fn silent_replica_costs_one_timeout() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let place = silent.local_addr().unwrap().to_string();
+        let failure = first(&place, Duration::from_millis(100)).unwrap_err();
+        assert_eq!(failure.exit, Exit::Unreachable);
+        assert!(failure.message.contains(&place), "{}", failure.message);
+        assert!(failure.message.contains("`concoord dev`"), "{}", failure.message);
+    }
+
+    #[test]
+    fn recovery_epoch_is_shown_with_its_start_and_cause() {
+        let mut view = view();
+        assert!(!title(&view).contains('('));
+        view.fork = ForkPoint { id: 1, since_ms: 1_795_390_245_678, cause: Cause::Forced, term: 2 };
+        assert!(title(&view).ends_with("(continued alone by force at 2026-11-22T23:30:45Z)"));
+    }
+}

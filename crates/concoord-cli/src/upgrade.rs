@@ -1,0 +1,208 @@
+//! `concoord upgrade`: switches a running cluster to the code in the local files.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord_protocol::code::Code;
+use concoord_protocol::message::{GET_CODE, UPGRADE};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::View;
+use concoord_server::hosting::local_code;
+use concoord_server::node::config::WorkerSpec;
+use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use super::cluster_options::{ClusterOptions, with_address};
+use super::exit::{Exit, Failure};
+use super::output::{note, say_result};
+use super::{addresses, python, runtime, seconds};
+
+/// How long the cluster may take to answer, besides the time of the migration.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub(crate) struct Options {
+    /// A class that the cluster hosts, such as booking.Booking; all its classes change together
+    class: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Only show which files and packages differ from those of the cluster
+    #[arg(long)]
+    dry_run: bool,
+    /// Abort the upgrade if calls have waited for so many seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "20")]
+    timeout: Duration,
+    /// The Python whose version and packages the cluster is to use
+    #[arg(long)]
+    python: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
+    let class = &options.class;
+    let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let old = cluster_code(&client, class)?;
+    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    let new = local_code(WorkerSpec::python(&[python], old.classes()))?;
+
+    let changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
+    let switches: Vec<String> =
+        changed.iter().filter_map(|name| switch(name, &old, &new)).collect();
+    // A command in an outdated environment must not revert Python or a package by accident.
+    if !switches.is_empty() && options.python.is_none() && !options.dry_run {
+        let text = format!(
+            "this would switch {}: run the command in the cluster's environment, or confirm the \
+             switch by naming the new one with --python",
+            switches.join(", ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let names =
+        changed.iter().map(|name| switch(name, &old, &new).unwrap_or_else(|| (*name).into()));
+    let names = names.collect::<Vec<_>>().join(", ");
+    let text = if changed.is_empty() {
+        format!("the cluster already runs this version of {class}")
+    } else if options.dry_run {
+        format!("an upgrade would change {names}")
+    } else {
+        if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
+            note(warning);
+        }
+        note(format!("Changing {names}. Calls wait while the replicas migrate their objects."));
+        let started = Instant::now();
+        upgrade(&client, &new, options.timeout)?;
+        format!("upgraded {class} in {:.1} s", started.elapsed().as_secs_f64())
+    };
+    let is_upgraded = !changed.is_empty() && !options.dry_run;
+    say_result(options.json, &json!({ "changed": changed, "upgraded": is_upgraded }), &text);
+    Ok(())
+}
+
+/// Returns the view of the first member in the list that answers.
+fn cluster_view(boot: &str) -> Result<View, Failure> {
+    let view_of = |address| status_of(&with_address(boot, address), ANSWER_TIMEOUT).ok()?.view;
+    let text = "no member has told its release: `concoord status` shows which ones answer";
+    let addresses = addresses(boot, ANSWER_TIMEOUT)?;
+    addresses.iter().find_map(view_of).ok_or_else(|| Failure::new(Exit::NotReady, text))
+}
+
+/// Refuses a cluster that is between two releases. Returns a warning if its release can damage data.
+fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
+    let ahead = view.members.iter().filter(|(member, _)| member.versions.max > view.version);
+    let state = match ahead.count() {
+        0 if view.version >= Version::V2 => return Ok(None),
+        0 => {
+            return Ok(Some(
+                "WARNING: this cluster runs ConCoord 2.0, which migrates stored values by position. \
+                 If you have changed the fields of a dataclass or named tuple, or the members of an \
+                 enum, their values become wrong without an error. Release 2.1 keeps them by name.",
+            ));
+        }
+        count if count < view.members.len() => "the members run different releases of ConCoord",
+        _ => "the cluster switches to its new release of ConCoord only when all members answer",
+    };
+    let advice = "finish the release upgrade first. `concoord members` shows the versions";
+    Err(Failure::new(Exit::Refused, format!("{state}: {advice}")))
+}
+
+/// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`. Returns `None`
+/// for a source file, and for a package that only one version imports.
+fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
+    let from = old.fingerprint.get(name).filter(|_| !new.sources.contains_key(name))?;
+    Some(format!("{name} from {from} to {}", new.fingerprint.get(name)?))
+}
+
+/// Returns the code that the cluster runs. It must contain that class.
+fn cluster_code(client: &Client, class: &String) -> Result<Code, Failure> {
+    let code = Code::from_value(&client.call(GET_CODE, &Arguments::default())?);
+    let code = code.ok_or_else(|| Failure::failed("the cluster's code can't be decoded"))?;
+    let text = match code.classes().as_slice() {
+        classes if classes.contains(class) => return Ok(code),
+        [] => format!("this cluster does not host {class}: name its cluster with -b"),
+        classes => format!(
+            "this cluster hosts {}, not {class}: use exactly that name",
+            classes.join(" and ")
+        ),
+    };
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
+pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
+    runtime()?
+        .block_on(local_code::inspect(spec))
+        .map_err(|error| Failure::new(Exit::Object, error))
+}
+
+/// Requests the upgrade and waits for its end. Ctrl-C cancels it.
+fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failure> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+    }
+    let result = client.call_as(
+        &CallOptions::default(),
+        UPGRADE,
+        &code.upgrade_arguments(timeout),
+        timeout.saturating_add(ANSWER_TIMEOUT),
+        &mut || interrupted.load(Ordering::Relaxed),
+    );
+    let Err(error) = result else { return Ok(()) };
+    if let Error::Raised(exception) = &error
+        && let [Value::Str(reason)] = exception.args.as_slice()
+    {
+        let text = format!("{reason}\nThe cluster continues with its previous code.");
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    if error == Error::Interrupted {
+        let text = "asked the cluster to cancel; --dry-run shows whether it had already switched";
+        return Err(Failure::new(Exit::Unknown, text));
+    }
+    let mut failure = Failure::from(error);
+    if failure.exit == Exit::Unknown {
+        failure.message += ". --dry-run shows whether the cluster has switched";
+    }
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::version::Versions;
+    use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
+
+    use super::*;
+
+    /// Checks a cluster of that version, whose members support the versions up to `highest`.
+    fn check(version: u8, highest: [u8; 2]) -> Result<Option<&'static str>, Failure> {
+        let [voter, learner] = highest.map(|max| Member {
+            versions: Versions { min: Version::V1, max: Version(max) },
+            ..Member::new(ReplicaId(1), ([127, 0, 0, 1], 1).into())
+        });
+        let mut view = View::first(ClusterId(1), voter, ForkPoint::default());
+        view.members.push((learner, Role::Learner));
+        view.version = Version(version);
+        check_releases(&view)
+    }
+
+    #[test]
+    fn cluster_between_releases_is_refused_and_one_of_2_0_gets_a_warning() {
+        assert!(matches!(check(2, [2, 2]), Ok(None)));
+        assert!(matches!(check(1, [1, 1]), Ok(Some(warning)) if warning.contains("by position")));
+        for (version, highest, reason) in [
+            (1, [1, 2], "different releases"),
+            (2, [3, 2], "different releases"),
+            (1, [2, 2], "all members answer"),
+        ] {
+            let Err(failure) = check(version, highest) else { panic!("{highest:?} is accepted") };
+            assert_eq!(failure.exit, Exit::Refused);
+            assert!(failure.message.contains(reason), "{}", failure.message);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The worker, which hosts the objects of Python classes.
+
+pub(crate) mod journal;
+pub mod local_code;
+pub mod python_process;
+pub(crate) mod worker;
+pub(crate) mod worker_switch;

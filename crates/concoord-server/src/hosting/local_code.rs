@@ -1,0 +1,140 @@
+//! The classes in the files of this host, as the option `-o` of `concoord replica` names them.
+//!
+//! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
+//! existing cluster runs the cluster's code instead, and only reports a difference.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_core::builtin;
+use concoord_core::format::durable::Snapshot;
+use concoord_core::replica::Hosting;
+use concoord_protocol::code::Code;
+use concoord_protocol::interface::Interface;
+use concoord_protocol::version::Version;
+
+use crate::hosting::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
+use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
+use crate::node::inbox::Inbox;
+
+/// Why a cluster can't start from a backup.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("the backup is of {0}, not of {1}: name the same classes with -o, or omit -o")]
+    OtherClasses(String, String),
+    #[error(transparent)]
+    Invalid(#[from] concoord_core::error::RestoreError),
+    #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
+    Migration(#[from] LoadError),
+    #[error(
+        "the backup's own code does not run here, and only that knows the names of the stored \
+         fields: {0}\nName a Python that runs it after the new one: --python NEW --python OLD. Or, \
+         if no dataclass, named tuple or enum has changed, use --by-position."
+    )]
+    OwnCode(LoadError),
+}
+
+/// Loads the classes of `-o`. Also returns their worker, if any class is hosted. `has_cluster`: the
+/// replica gets the code from its data folder or from other members, so a failure to load the files
+/// is only a warning.
+pub(crate) async fn load(
+    object: &ObjectSpec,
+    has_cluster: bool,
+    inbox: &Inbox,
+) -> Result<(Hosting, Option<Worker>), LoadError> {
+    let hosting = match builtin::built_in(&object.class) {
+        Some(built_in) if !object.witness => Hosting::native(built_in),
+        _ => {
+            Hosting::without_code(Interface { class: object.class.clone(), ..Interface::default() })
+        }
+    };
+    if object.witness || object.worker.classes.is_empty() {
+        return Ok((hosting, None));
+    }
+    match Worker::from_local_files(object.worker.clone(), inbox.clone()).await {
+        Ok(worker) => Ok((Hosting { code: Arc::clone(worker.code()), ..hosting }, Some(worker))),
+        Err(error) if has_cluster => {
+            tracing::warn!("this replica runs the cluster's code, and ignores its own: {error}");
+            Ok((hosting, None))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the code of these classes, as a replica would load it from the files of this host.
+///
+/// # Errors
+/// If they can't be loaded.
+pub async fn inspect(spec: WorkerSpec) -> Result<Arc<Code>, LoadError> {
+    Ok(Arc::clone(Worker::from_local_files(spec, Inbox::default()).await?.code()))
+}
+
+/// Tells the operator how to switch, if the cluster runs other code than the local one.
+pub(crate) fn report_difference(local: &Code, cluster: &Code) {
+    let Some(Interface { class, .. }) = local.interfaces.first() else { return };
+    let hosted = cluster.classes();
+    if let Some(unknown) = local.classes().iter().find(|class| !hosted.contains(class)) {
+        tracing::warn!("-o {unknown} has no effect: classes can't be added to an existing cluster");
+    } else if local.fingerprint != cluster.fingerprint {
+        let names = Vec::from_iter(local.fingerprint.differing(&cluster.fingerprint)).join(", ");
+        tracing::warn!(
+            "the code on this host differs from the cluster's ({names}). This replica runs the \
+             cluster's version. If the local one is newer, `concoord upgrade {class}` switches to it"
+        );
+    }
+}
+
+/// Returns the snapshot of a backup. If `-o` names hosted classes whose code differs from that in
+/// the backup, migrates the objects first.
+pub(crate) async fn migrate_backup(
+    Backup { metadata, mut snapshot, fields }: Backup,
+    object: &ObjectSpec,
+    local: &Arc<Code>,
+) -> Result<Snapshot, BackupError> {
+    if metadata.class != object.class {
+        return Err(BackupError::OtherClasses(metadata.class, object.class.clone()));
+    }
+    let saved = snapshot.summary()?.code;
+    if local.interfaces.is_empty() {
+        return Ok(snapshot);
+    }
+    if local.classes() != saved.classes() {
+        let [saved, local] = [&saved, local]
+            .map(|code| format!("the Python classes ({})", code.classes().join(", ")));
+        return Err(BackupError::OtherClasses(saved, local));
+    }
+    if local.fingerprint != saved.fingerprint {
+        tracing::info!("migrating the backup to the code on this host");
+        let migration = snapshot.replace_code(Arc::clone(local))?;
+        let mut state = snapshot.object.take().unwrap_or_default();
+        if fields == FieldMatching::ByName {
+            state = by_field_names(state, &saved, local, object).await?;
+        }
+        let state = std::future::ready(Ok(state));
+        let version = Version::default();
+        snapshot.object =
+            Some(MigratedProcess::run(&object.worker, &migration, version, state).await?.state);
+    }
+    Ok(snapshot)
+}
+
+/// Adds the names of the fields to the values in a backup. Only the backup's own code knows them.
+async fn by_field_names(
+    state: Bytes,
+    saved: &Code,
+    local: &Code,
+    object: &ObjectSpec,
+) -> Result<Bytes, BackupError> {
+    match export_saved_state(&object.worker, saved, state.clone()).await {
+        Ok(state) => Ok(state),
+        // The same source files define the same fields.
+        Err(error) if saved.sources == local.sources => {
+            tracing::warn!(
+                "the backup's own code does not run here, so its values are read by position. They \
+                 are right only if no package has changed a dataclass, named tuple or enum: {error}"
+            );
+            Ok(state)
+        }
+        Err(error) => Err(BackupError::OwnCode(error)),
+    }
+}

@@ -1,0 +1,371 @@
+//! Manages the worker: the process that hosts the objects of Python classes.
+//!
+//! This module sends the worker requests, kills it if it takes too long, and replaces it if it has
+//! ended. The [`Journal`] contains the requests that a new worker needs. All these workers run the
+//! same code; [`worker_switch`](crate::hosting::worker_switch) switches to other code.
+
+mod process;
+mod state_pipes;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use concoord_core::replica::{Event, WorkerAction};
+use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::message::{FromWorker, ToWorker, Written, write_frame};
+use concoord_protocol::version::Version;
+use tokio::io::AsyncWriteExt;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+pub use self::process::LoadError;
+use self::process::{Process, describe, next, with_output};
+use self::state_pipes::StatePipes;
+use crate::fail_point::{before_worker_event, maybe_abort};
+use crate::hosting::journal::{CrashRecord, Journal, NextMessage};
+use crate::net::connection::Reader;
+use crate::node::config::WorkerSpec;
+use crate::node::inbox::Inbox;
+use crate::task::Task;
+
+/// Size of the buffer after which it is written to the worker.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// Pause before a new worker is started. It doubles after each crash, so that a worker that always
+/// crashes uses little processor time.
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest pause. A worker that ran for longer resets the pause.
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A process with new code that has migrated the objects.
+pub(crate) struct MigratedProcess {
+    process: Process,
+    code: Arc<Code>,
+    /// The state after the migration.
+    pub(crate) state: Bytes,
+}
+
+impl MigratedProcess {
+    /// Starts a process with the new code, and migrates the state that `old_state` returns.
+    pub(crate) async fn run(
+        spec: &WorkerSpec,
+        migration: &Migration,
+        version: Version,
+        old_state: impl Future<Output = Result<Bytes, LoadError>>,
+    ) -> Result<Self, LoadError> {
+        let code = Arc::clone(&migration.code);
+        let (mut process, old_state) = tokio::try_join!(Process::start(spec, &code), old_state)?;
+        let state = process.migrate(migration, version, old_state).await?;
+        Ok(Self { process, code, state })
+    }
+}
+
+/// Converts a saved state to the form that other code can migrate, with the code that wrote it.
+/// The packages of that code may have other versions by now.
+pub(crate) async fn export_saved_state(
+    spec: &WorkerSpec,
+    code: &Code,
+    state: Bytes,
+) -> Result<Bytes, LoadError> {
+    Process::export_with_any_packages(spec, code, state).await
+}
+
+/// The worker. Its process is replaced when it ends.
+pub(crate) struct Worker {
+    host: Rc<Host>,
+    _supervisor: Task,
+}
+
+struct Host {
+    spec: WorkerSpec,
+    code: Arc<Code>,
+    journal: RefCell<Journal>,
+    /// Notified when the journal has changed.
+    changed: Notify,
+    inbox: Inbox,
+}
+
+impl Worker {
+    /// Starts a worker from the files of this host, and waits until it has loaded its classes. Its
+    /// answers go to the inbox.
+    pub(crate) async fn from_local_files(
+        spec: WorkerSpec,
+        inbox: Inbox,
+    ) -> Result<Self, LoadError> {
+        let (process, code) = Process::start_from_files(&spec).await?;
+        let host = Host::new(spec, Arc::new(code), inbox);
+        Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
+    }
+
+    /// Starts a worker with the cluster's code. [`Event::Restored`] follows.
+    pub(crate) fn from_code(spec: WorkerSpec, code: Arc<Code>, inbox: Inbox) -> Self {
+        let host = Host::new(spec, code, inbox);
+        Self { _supervisor: Task::spawn(start_and_supervise(Rc::clone(&host))), host }
+    }
+
+    /// Continues with the process that has migrated the objects.
+    pub(crate) fn adopt(spec: WorkerSpec, migrated: MigratedProcess, inbox: Inbox) -> Self {
+        let MigratedProcess { process, code, state } = migrated;
+        let host = Host::new(spec, code, inbox);
+        host.journal.borrow_mut().start_from(state);
+        Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
+    }
+
+    /// Passes the record to the journal. Call it before the first request.
+    pub(crate) fn set_crash_record(&self, record: &Rc<RefCell<CrashRecord>>) {
+        self.host.journal.borrow_mut().set_crash_record(Rc::clone(record));
+    }
+
+    pub(crate) fn code(&self) -> &Arc<Code> {
+        &self.host.code
+    }
+
+    /// Migrates a copy of the objects. The worker must get no calls meanwhile.
+    pub(crate) async fn migrate(
+        &self,
+        migration: &Migration,
+        version: Version,
+    ) -> Result<MigratedProcess, LoadError> {
+        let export = self.host.journal.borrow_mut().export(version);
+        self.host.changed.notify_one();
+        let state =
+            async { export.await.expect("one migration runs at a time").map_err(LoadError) };
+        // The leader aborts a pending upgrade in time, but not one that it has already committed.
+        let limit = migration.timeout.saturating_add(self.host.spec.load_timeout);
+        let migrated =
+            timeout(limit, MigratedProcess::run(&self.host.spec, migration, version, state)).await;
+        migrated.map_err(|_| LoadError(format!("the migration did not end within {limit:?}")))?
+    }
+
+    /// Returns the reads that this worker has not answered.
+    pub(crate) fn reads(&self) -> Vec<WorkerAction> {
+        self.host.journal.borrow().reads()
+    }
+
+    /// Sends a request of the core to the worker. The answer is delivered as an event.
+    pub(crate) fn request(&self, action: WorkerAction) {
+        let event = self.host.journal.borrow_mut().add(action);
+        self.host.deliver(event);
+        self.host.free_outdated();
+        self.host.changed.notify_one();
+    }
+}
+
+async fn start_and_supervise(host: Rc<Host>) {
+    match Process::start(&host.spec, &host.code).await {
+        Ok(process) => {
+            if !host.journal.borrow().is_restoring() {
+                host.inbox.post(Event::Restored(Ok(())));
+            }
+            supervise(host, process).await;
+        }
+        Err(error) => host.inbox.post(Event::Restored(Err(error.to_string().into()))),
+    }
+}
+
+/// Keeps a worker running until this task is dropped.
+async fn supervise(host: Rc<Host>, mut process: Process) {
+    let mut pause = RESTART_PAUSE;
+    loop {
+        let started = Instant::now();
+        let reason = host.serve(&mut process).await;
+        process.kill().await;
+        let event = host.journal.borrow_mut().worker_ended();
+        tracing::warn!("the worker of {} is replaced: {reason}", host.code.classes().join(" and "));
+        host.deliver(event);
+        if started.elapsed() > RESTART_PAUSE_MAX {
+            pause = RESTART_PAUSE;
+        }
+        process = host.replace(&mut pause).await;
+    }
+}
+
+impl Host {
+    fn new(spec: WorkerSpec, code: Arc<Code>, inbox: Inbox) -> Rc<Self> {
+        let journal = RefCell::new(Journal::new(spec.apply_timeout, spec.load_timeout));
+        Rc::new(Self { spec, code, journal, changed: Notify::new(), inbox })
+    }
+
+    fn deliver(&self, event: Option<Event>) {
+        if let Some(event) = event {
+            maybe_abort(before_worker_event(&event));
+            self.inbox.post(event);
+        }
+    }
+
+    /// Serves a worker until it must be replaced. Returns the reason.
+    async fn serve(self: &Rc<Self>, process: &mut Process) -> String {
+        let Process { child, reader, writer, states, tail, .. } = process;
+        let ended = tokio::select! {
+            ended = self.write(writer, states) => ended,
+            error = self.read(reader, states) => error,
+            reason = self.check_timeouts(states) => return reason,
+            ended = child.wait() => describe(ended),
+        };
+        with_output(ended, &tail.borrow().join("\n"))
+    }
+
+    /// Sends requests. Returns when the worker can't be written to or must be replaced.
+    async fn write(&self, writer: &mut OwnedWriteHalf, states: &RefCell<StatePipes>) -> String {
+        let mut out = BytesMut::new();
+        loop {
+            if self.journal.borrow().is_invalid() {
+                return "it has run a call that must be skipped".into();
+            }
+            if self.journal.borrow().has_failed() {
+                return "it could not restore the state".into();
+            }
+            let next = self.journal.borrow_mut().send(Instant::now(), &mut out);
+            // Collect frames, so that one system call writes many of them.
+            if next == NextMessage::Frame && out.len() < WRITE_BYTES {
+                continue;
+            }
+            if next == NextMessage::Nothing && out.is_empty() {
+                let report = self.journal.borrow_mut().report_suspect();
+                match report {
+                    Some(event) => self.deliver(Some(event)),
+                    None => self.changed.notified().await,
+                }
+                continue;
+            }
+            if let Err(error) = send(next, &mut out, writer, states).await {
+                return format!("it can't be written to: {error}");
+            }
+        }
+    }
+
+    /// Handles the answers of the worker. Returns when it has closed its socket or sent nonsense.
+    async fn read(
+        self: &Rc<Self>,
+        reader: &mut Reader<OwnedReadHalf>,
+        states: &RefCell<StatePipes>,
+    ) -> String {
+        loop {
+            let answer = match next(reader).await {
+                // The state itself comes through a pipe, and may still be on its way.
+                Ok(FromWorker::Snapshot(number, written)) => {
+                    self.receive_state(number, written.map_err(|error| error.to_string()), states);
+                    continue;
+                }
+                Ok(answer) => answer,
+                Err(error) => return error.to_string(),
+            };
+            let received = self.journal.borrow_mut().receive(answer, Instant::now());
+            match received {
+                Ok(event) => self.deliver(event),
+                Err(error) => return error.to_string(),
+            }
+            // The next request may have waited for this answer.
+            self.changed.notify_one();
+        }
+    }
+
+    /// Handles a state that the worker has written, as soon as its pipe is read to the end.
+    fn receive_state(
+        self: &Rc<Self>,
+        number: u64,
+        written: Result<Written, String>,
+        states: &RefCell<StatePipes>,
+    ) {
+        let mut states = states.borrow_mut();
+        let Some(reader) = states.take(number) else { return };
+        let host = Rc::clone(self);
+        states.add_task(Task::spawn(async move {
+            let state = reader.finish(written).await;
+            let event = host.journal.borrow_mut().receive_state(number, state);
+            host.deliver(event);
+            host.free_outdated();
+            host.changed.notify_one();
+        }));
+    }
+
+    /// Frees old states in another thread: for hundreds of megabytes, this takes tens of
+    /// milliseconds.
+    fn free_outdated(&self) {
+        let outdated = self.journal.borrow_mut().take_outdated();
+        if !outdated.is_empty() {
+            spawn_blocking(move || drop(outdated));
+        }
+    }
+
+    /// Returns when the worker has exceeded a timeout, with the reason for its replacement.
+    async fn check_timeouts(&self, states: &RefCell<StatePipes>) -> String {
+        loop {
+            match self.time_left(states) {
+                Ok(left) => sleep(left).await,
+                Err(reason) => return reason,
+            }
+        }
+    }
+
+    /// Returns when to check again, or why the worker must be replaced.
+    fn time_left(&self, states: &RefCell<StatePipes>) -> Result<Duration, String> {
+        let WorkerSpec { apply_timeout, load_timeout, .. } = self.spec;
+        // No request that begins until the next check can exceed its timeout before.
+        let shortest = apply_timeout.min(load_timeout);
+        let now = Instant::now();
+        let journal = self.journal.borrow();
+        let left = journal.time_left(now).unwrap_or(shortest);
+        if left.is_zero() {
+            return Err("it did not answer a request in time".into());
+        }
+        let stalled = states.borrow_mut().stalled(now, |number| journal.is_saving(number));
+        if stalled > load_timeout {
+            return Err(format!("saving its state made no progress for {load_timeout:?}"));
+        }
+        Ok(left.min(shortest))
+    }
+
+    /// Starts a new worker. Tries again until one has loaded the code.
+    async fn replace(&self, pause: &mut Duration) -> Process {
+        let mut has_failed = false;
+        loop {
+            sleep(*pause).await;
+            *pause = RESTART_PAUSE_MAX.min(*pause * 2);
+            // Wait until the core has decided what to do, if a new worker would crash again.
+            while self.journal.borrow().has_failed() {
+                self.changed.notified().await;
+            }
+            match Process::start(&self.spec, &self.code).await {
+                Ok(process) => {
+                    self.deliver(has_failed.then_some(Event::WorkerAvailable(Ok(()))));
+                    return process;
+                }
+                Err(reason) => {
+                    has_failed = true;
+                    self.deliver(Some(Event::WorkerAvailable(Err(reason.to_string().into()))));
+                }
+            }
+        }
+    }
+}
+
+/// Writes the buffer and the next message.
+async fn send(
+    next: NextMessage,
+    out: &mut BytesMut,
+    writer: &mut OwnedWriteHalf,
+    states: &RefCell<StatePipes>,
+) -> io::Result<()> {
+    match next {
+        NextMessage::Frame | NextMessage::Nothing => writer.write_all_buf(out).await,
+        NextMessage::SaveState(request, number) => {
+            write_frame(&request, out);
+            let pipe = states.borrow_mut().read(number)?;
+            state_pipes::send(writer, out, pipe).await
+        }
+        NextMessage::RestoreState(state) => {
+            write_frame(&ToWorker::Restore, out);
+            state_pipes::send(writer, out, state_pipes::write(state)?).await
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! The process of a worker: how it starts, loads its classes, migrates objects, and ends.
+
+use std::cell::RefCell;
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream as Socket;
+use std::process::Stdio;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use concoord_protocol::code::{Code, Migration, Sources};
+use concoord_protocol::limits::FRAME_BYTES_MAX;
+use concoord_protocol::message::{FromWorker, ToWorker, read_message, take_frame, write_frame};
+use concoord_protocol::version::Version;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::state_pipes::{self, StatePipes};
+use crate::hosting::python_process;
+use crate::net::connection::{ReadError, Reader};
+use crate::node::config::WorkerSpec;
+use crate::task::Task;
+
+/// How long to wait for the exit status and the last output of a worker that has closed its socket.
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Number of the last lines of standard error that an error message quotes.
+const TAIL_LINES: usize = 12;
+
+/// Maximum length of a line of output, in bytes. A longer line is split.
+const LINE_BYTES_MAX: usize = 4 << 10;
+
+/// Why the objects could not be loaded or migrated, as a sentence for operators.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct LoadError(pub(super) String);
+
+/// Reads the next message of the worker.
+pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorker, ReadError> {
+    loop {
+        if let Some(frame) = take_frame(&mut reader.pending, FRAME_BYTES_MAX)? {
+            return Ok(read_message(&frame)?);
+        }
+        reader.fill().await?;
+    }
+}
+
+/// The process of a worker, with the replica's end of the socket.
+pub(super) struct Process {
+    pub(super) child: Child,
+    pub(super) reader: Reader<OwnedReadHalf>,
+    pub(super) writer: OwnedWriteHalf,
+    pub(super) states: RefCell<StatePipes>,
+    /// The last lines of its standard error.
+    pub(super) tail: Rc<RefCell<Vec<String>>>,
+    /// Tasks that copy standard output and standard error to the log.
+    logs: [Task; 2],
+}
+
+impl Process {
+    /// Starts the first Python with the classes in the files of this host. Returns their code.
+    pub(super) async fn start_from_files(spec: &WorkerSpec) -> Result<(Self, Code), LoadError> {
+        let command = spec.commands.first().map(Vec::as_slice).unwrap_or_default();
+        start(command, spec.classes.clone(), None, spec.load_timeout).await
+    }
+
+    /// Starts the first Python that has the version and the packages which this code needs.
+    pub(super) async fn start(spec: &WorkerSpec, code: &Code) -> Result<Self, LoadError> {
+        let mut reasons = Vec::new();
+        for command in &spec.commands {
+            let sources = Some(code.sources.clone());
+            let reason = match start(command, code.classes(), sources, spec.load_timeout).await {
+                Ok((process, Code { fingerprint, .. })) => {
+                    match fingerprint.difference("found", &code.fingerprint, "needed") {
+                        None => return Ok(process),
+                        Some(difference) => difference.to_string(),
+                    }
+                }
+                Err(LoadError(reason)) => reason,
+            };
+            reasons.push(format!("{} can't run the code: {reason}", program(command)));
+        }
+        let advice = "If a version or package is missing, give the replica another --python.";
+        reasons.push(advice.into());
+        Err(LoadError(reasons.join("\n")))
+    }
+
+    /// Returns a state of this code as [`ToWorker::Export`] writes it. Uses the first Python that
+    /// can load the code and restore the state, whatever versions it has.
+    pub(super) async fn export_with_any_packages(
+        spec: &WorkerSpec,
+        code: &Code,
+        state: Bytes,
+    ) -> Result<Bytes, LoadError> {
+        let mut reasons = Vec::new();
+        for command in &spec.commands {
+            let exported = async {
+                let sources = Some(code.sources.clone());
+                let (mut process, _) =
+                    start(command, code.classes(), sources, spec.load_timeout).await?;
+                process.convert(state.clone(), ToWorker::Restore, ToWorker::Export(0)).await
+            };
+            match exported.await {
+                Ok(state) => return Ok(state),
+                Err(reason) => reasons.push(format!("{}: {reason}", program(command))),
+            }
+        }
+        Err(LoadError(reasons.join("\n")))
+    }
+
+    /// Restores and migrates a state that other code has written. Returns the new state.
+    pub(super) async fn migrate(
+        &mut self,
+        &Migration { id, time_ms, clock_ms, .. }: &Migration,
+        version: Version,
+        state: Bytes,
+    ) -> Result<Bytes, LoadError> {
+        let migrate = ToWorker::Migrate { id, time_ms, clock_ms, version };
+        // After a checkpoint, sets iterate as they will in a worker that restores this state.
+        self.convert(state, migrate, ToWorker::Checkpoint(0, version)).await
+    }
+
+    /// Passes a state to the request `restore`, and returns the one that `save` writes as number 0.
+    async fn convert(
+        &mut self,
+        state: Bytes,
+        restore: ToWorker,
+        save: ToWorker,
+    ) -> Result<Bytes, LoadError> {
+        let ended = match self.try_convert(state, restore, save).await {
+            Ok(result) => return result.map_err(LoadError),
+            Err(_) => self.end_with_output().await,
+        };
+        Err(LoadError(format!("the worker crashed during the migration: {ended}")))
+    }
+
+    /// The outer error means that the worker has crashed; the inner one, that it reported an error.
+    async fn try_convert(
+        &mut self,
+        state: Bytes,
+        restore: ToWorker,
+        save: ToWorker,
+    ) -> Result<Result<Bytes, String>, ReadError> {
+        let mut frame = BytesMut::new();
+        write_frame(&restore, &mut frame);
+        state_pipes::send(&mut self.writer, &mut frame, state_pipes::write(state)?).await?;
+        if let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? {
+            return Ok(Err(reason.to_string()));
+        }
+        let states = self.states.get_mut();
+        write_frame(&save, &mut frame);
+        state_pipes::send(&mut self.writer, &mut frame, states.read(0)?).await?;
+        let reader = states.take(0).expect("it was just added");
+        loop {
+            if let FromWorker::Snapshot(_, written) = next(&mut self.reader).await? {
+                let written =
+                    written.map_err(|error| format!("the migrated state can't be saved: {error}"));
+                return Ok(reader.finish(written).await.map(|state| state.bytes));
+            }
+        }
+    }
+
+    /// Kills the process and its children.
+    pub(super) async fn kill(&mut self) {
+        self.states.take();
+        self.kill_group();
+        if let Err(error) = self.child.kill().await {
+            tracing::debug!("the worker can't be killed: {error}");
+        }
+    }
+
+    fn kill_group(&self) {
+        let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
+        if let Some(pid) = pid
+            && let Err(error) = kill_process_group(pid, Signal::KILL)
+        {
+            tracing::debug!("the process group of the worker can't be killed: {error}");
+        }
+    }
+
+    /// Returns how the worker ended, with its last output.
+    async fn end_with_output(&mut self) -> String {
+        let ended = match timeout(LAST_OUTPUT_TIMEOUT, self.child.wait()).await {
+            Ok(ended) => describe(ended),
+            Err(_) => "it closed its socket".into(),
+        };
+        let [stdout, stderr] = &mut self.logs;
+        // Children of the worker may keep the pipes open.
+        let read = async { tokio::join!(stdout.finished(), stderr.finished()) };
+        let _late = timeout(LAST_OUTPUT_TIMEOUT, read).await;
+        with_output(ended, &self.tail.borrow().join("\n"))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill_group();
+    }
+}
+
+/// Appends the last output of a worker to the description of its end.
+pub(super) fn with_output(ended: String, tail: &str) -> String {
+    if tail.is_empty() { ended } else { format!("{ended}; its last output: {tail}") }
+}
+
+pub(super) fn describe(ended: io::Result<std::process::ExitStatus>) -> String {
+    match ended {
+        Ok(status) => format!("it ended ({status})"),
+        Err(error) => format!("its exit status is unknown: {error}"),
+    }
+}
+
+/// Starts a worker and waits until it has loaded its classes.
+async fn start(
+    command: &[OsString],
+    classes: Vec<String>,
+    sources: Option<Sources>,
+    limit: Duration,
+) -> Result<(Process, Code), LoadError> {
+    let class = classes.join(" and ");
+    let mut process = spawn(command).map_err(|error| {
+        let program = program(command);
+        let is_folder = std::path::Path::new(&program).is_dir();
+        let advice = if is_folder { "; it is a folder: append /bin/python" } else { "" };
+        LoadError(format!("{program} can't be started to host {class}: {error}{advice}"))
+    })?;
+    let answer = timeout(limit, ask(&mut process, ToWorker::Load { classes, sources })).await;
+    let Ok(answer) = answer else {
+        return Err(LoadError(format!(
+            "{class} did not load within {limit:?}: does its module wait for something?"
+        )));
+    };
+    let reason = match answer {
+        Ok(FromWorker::Loaded(code)) => return Ok((process, code)),
+        Ok(FromWorker::NotLoaded(reason)) => return Err(LoadError(reason)),
+        Ok(_) => "it sent an unexpected answer".into(),
+        // The worker has probably crashed. Its last output tells why.
+        Err(ReadError::Closed | ReadError::Socket(_)) => process.end_with_output().await,
+        Err(error @ ReadError::Frame(_)) => error.to_string(),
+    };
+    let advice = if reason.contains("No module named 'concoord'") {
+        "; install the Python package with `pip install .` in a checkout, or name another Python \
+         with --python"
+    } else {
+        ""
+    };
+    Err(LoadError(format!("the worker ended while it loaded {class}: {reason}{advice}")))
+}
+
+async fn ask(process: &mut Process, request: ToWorker) -> Result<FromWorker, ReadError> {
+    let mut frame = BytesMut::new();
+    write_frame(&request, &mut frame);
+    process.writer.write_all_buf(&mut frame).await?;
+    next(&mut process.reader).await
+}
+
+fn program(command: &[OsString]) -> String {
+    command.first().map(|program| program.display().to_string()).unwrap_or_default()
+}
+
+fn spawn(command: &[OsString]) -> io::Result<Process> {
+    let (ours, theirs) = Socket::pair()?;
+    ours.set_nonblocking(true)?;
+    let (reader, writer) = UnixStream::from_std(ours)?.into_split();
+    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut child = Command::from(python_process::command(program))
+        .args(arguments)
+        // All replicas must compute the same results, so hashes, texts and times must not depend on
+        // the host.
+        .env("PYTHONHASHSEED", "0")
+        .env("LC_ALL", "C.UTF-8")
+        .env("TZ", "UTC")
+        .env(TUNABLES, tunables())
+        .stdin(Stdio::from(OwnedFd::from(theirs)))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        // With a process group of its own, the worker does not receive Ctrl-C. The replica needs it
+        // until it has left the view.
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()?;
+    if let Some(Err(error)) = child.id().map(concoord_os::kill_first_without_memory) {
+        tracing::debug!("the kernel may kill the replica instead of its worker: {error}");
+    }
+    let tail = Rc::new(RefCell::new(Vec::new()));
+    let stdout = child.stdout.take().expect("it is piped");
+    let stderr = child.stderr.take().expect("it is piped");
+    let logs = [Task::spawn(log(stdout, None)), Task::spawn(log(stderr, Some(Rc::clone(&tail))))];
+    Ok(Process {
+        child,
+        reader: Reader::new(reader),
+        writer,
+        states: RefCell::default(),
+        tail,
+        logs,
+    })
+}
+
+/// The environment variable with settings of the C library's memory allocator.
+const TUNABLES: &str = "GLIBC_TUNABLES";
+
+/// Returns the user's settings and enables huge pages. With them, the fork of a worker with 500 MB
+/// takes 1 ms instead of 30 ms.
+fn tunables() -> OsString {
+    const HUGE_PAGES: &str = "glibc.malloc.hugetlb=1";
+    let mut tunables = env::var_os(TUNABLES).unwrap_or_default();
+    if !tunables.is_empty() {
+        tunables.push(":");
+    }
+    tunables.push(HUGE_PAGES);
+    tunables
+}
+
+/// Copies the output of a worker to the log, line by line, and the last lines to `tail`.
+async fn log(pipe: impl AsyncRead + Unpin, tail: Option<Rc<RefCell<Vec<String>>>>) {
+    let mut reader = Reader::new(pipe);
+    loop {
+        let ended = reader.fill().await.is_err();
+        while let Some(line) = take_line(&mut reader.pending, ended) {
+            tracing::info!(target: "worker", "{line}");
+            if let Some(tail) = &tail {
+                let mut tail = tail.borrow_mut();
+                if tail.len() == TAIL_LINES {
+                    tail.remove(0);
+                }
+                tail.push(line);
+            }
+        }
+        if ended {
+            return;
+        }
+    }
+}
+
+fn take_line(from: &mut BytesMut, ended: bool) -> Option<String> {
+    let end = from.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
+    let line = match end {
+        Some(end) => from.split_to(end + 1),
+        None if from.len() >= LINE_BYTES_MAX => from.split_to(LINE_BYTES_MAX),
+        None if ended && !from.is_empty() => from.split(),
+        None => return None,
+    };
+    Some(String::from_utf8_lossy(&line).trim_end().to_owned())
+}

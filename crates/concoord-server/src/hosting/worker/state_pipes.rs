@@ -1,0 +1,174 @@
+//! Transfers the states of a worker through pipes.
+//!
+//! Each state has a pipe of its own. A thread reads or writes the replica's end, so that neither
+//! calls nor the replica wait for it, whatever the size of the state. The worker receives the other
+//! end over the socket, together with the request to save or restore the state.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice, PipeReader, PipeWriter, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes, BytesMut};
+use concoord_protocol::message::Written;
+use rustix::cmsg_space;
+use rustix::io::Errno;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use tokio::io::{AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
+use tokio::net::unix::OwnedWriteHalf;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::hosting::journal::SavedState;
+use crate::task::Task;
+
+/// Size of a pipe, if the system allows it. With a large pipe, the two ends alternate less often.
+const PIPE_BYTES: usize = 1 << 20;
+
+/// The pipes through which a worker is saving its state.
+#[derive(Default)]
+pub(super) struct StatePipes {
+    /// One reader for each request, by its number.
+    readers: BTreeMap<u64, StateReader>,
+    /// Tasks that wait for the rest of a state that the worker has completely written.
+    tasks: Vec<Task>,
+}
+
+/// A thread that reads a state.
+pub(super) struct StateReader {
+    state: JoinHandle<io::Result<Bytes>>,
+    /// Number of bytes read so far.
+    received: Arc<AtomicUsize>,
+    /// That number at the last progress.
+    last_received: usize,
+    last_progress: Instant,
+}
+
+impl StatePipes {
+    /// Starts to read a state. Returns the end of the pipe for the worker.
+    pub(super) fn read(&mut self, number: u64) -> io::Result<OwnedFd> {
+        let (from, to) = pipe()?;
+        let received = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&received);
+        let state = spawn_blocking(move || read(from, &counter));
+        let last_progress = Instant::now();
+        self.readers
+            .insert(number, StateReader { state, received, last_received: 0, last_progress });
+        Ok(to.into())
+    }
+
+    /// Returns for how long a state has made no progress, counted from when the worker began to
+    /// save it. The longest time counts.
+    ///
+    /// The process that writes the state may hang for ever. For example, another thread of the
+    /// worker may have held a lock when it forked.
+    pub(super) fn stalled(&mut self, now: Instant, is_saving: impl Fn(u64) -> bool) -> Duration {
+        let mut longest = Duration::ZERO;
+        for (number, reader) in &mut self.readers {
+            let received = reader.received.load(Ordering::Relaxed);
+            // The time of calls that run before the request does not count.
+            if received > reader.last_received || !is_saving(*number) {
+                reader.last_received = received;
+                reader.last_progress = now;
+            }
+            longest = longest.max(now.saturating_duration_since(reader.last_progress));
+        }
+        longest
+    }
+
+    pub(super) fn take(&mut self, number: u64) -> Option<StateReader> {
+        self.readers.remove(&number)
+    }
+
+    /// Adds a task that waits for a state. It is cancelled when the worker ends.
+    pub(super) fn add_task(&mut self, task: Task) {
+        self.tasks.retain(|task| !task.is_finished());
+        self.tasks.push(task);
+    }
+}
+
+impl StateReader {
+    /// Returns the state. `written` is what the worker reported when it had written the state.
+    pub(super) async fn finish(
+        self,
+        written: Result<Written, String>,
+    ) -> Result<SavedState, String> {
+        let Written { bytes, has_sets } = written?;
+        let state = self
+            .state
+            .await
+            .expect("reading does not panic")
+            .map_err(|error| format!("the state can't be read: {error}"))?;
+        // The pipe also ends if the process that writes the state crashes.
+        if state.len() as u64 != bytes {
+            return Err(format!("{bytes} bytes of state were written, {} arrived", state.len()));
+        }
+        Ok(SavedState { bytes: state, has_sets })
+    }
+}
+
+fn read(mut from: PipeReader, received: &AtomicUsize) -> io::Result<Bytes> {
+    let mut state = Vec::new();
+    while from.by_ref().take(PIPE_BYTES as u64).read_to_end(&mut state)? > 0 {
+        received.store(state.len(), Ordering::Relaxed);
+    }
+    state.shrink_to_fit();
+    Ok(state.into())
+}
+
+/// Starts to write a state. Returns the end of the pipe for the worker.
+pub(super) fn write(state: Bytes) -> io::Result<OwnedFd> {
+    let (from, mut to) = pipe()?;
+    spawn_blocking(move || {
+        // If the worker does not read all of it, it reports the reason or ends.
+        if let Err(error) = to.write_all(&state) {
+            tracing::debug!("the worker did not read the whole state: {error}");
+        }
+    });
+    Ok(from.into())
+}
+
+fn pipe() -> io::Result<(PipeReader, PipeWriter)> {
+    let (from, to) = io::pipe()?;
+    if let Err(error) = concoord_os::set_pipe_size(to.as_fd(), PIPE_BYTES) {
+        tracing::debug!("the size of a pipe can't be changed: {error}");
+    }
+    Ok((from, to))
+}
+
+/// Sends `frame` together with a file descriptor.
+pub(super) async fn send(
+    writer: &mut OwnedWriteHalf,
+    frame: &mut BytesMut,
+    descriptor: OwnedFd,
+) -> io::Result<()> {
+    let socket: &UnixStream = writer.as_ref();
+    let sent = socket
+        .async_io(Interest::WRITABLE, || send_with_descriptor(socket, frame, descriptor.as_fd()))
+        .await?;
+    // The pipe ends only when all copies of the worker's end are closed.
+    drop(descriptor);
+    // The socket may have taken only a part of the frame. The descriptor has been sent with it.
+    frame.advance(sent);
+    writer.write_all_buf(frame).await
+}
+
+fn send_with_descriptor(
+    socket: &UnixStream,
+    frame: &[u8],
+    descriptor: BorrowedFd<'_>,
+) -> io::Result<usize> {
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    let descriptors = [descriptor];
+    assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "there is space for one");
+    // Rust and Python ignore SIGPIPE, so a closed socket only causes an error.
+    match sendmsg(socket, &[IoSlice::new(frame)], &mut control, SendFlags::empty()) {
+        // This is how macOS reports a socket that is too full for the descriptor.
+        Err(Errno::MSGSIZE) => Err(io::ErrorKind::WouldBlock.into()),
+        sent => Ok(sent?),
+    }
+}

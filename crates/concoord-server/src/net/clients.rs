@@ -1,0 +1,383 @@
+//! The connections of clients.
+//!
+//! The listener passes a connection to [`Clients::serve`] when its hello has arrived. The requests
+//! that the client may make go to the inbox. The driver performs the actions that concern clients:
+//! it queues answers during a turn, and [`Clients::flush`] writes all answers to one client with one
+//! system call.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use concoord_auth::Identity;
+use concoord_core::format::durable::Snapshot;
+use concoord_core::replica::Event;
+use concoord_protocol::call::{Access, Call, ConnectionId};
+use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{
+    AdminResponse, Answer, ClientHello, FrameError, KeyChange, Request, Status, Welcome,
+    read_message,
+};
+use concoord_protocol::value::{Arguments, Value};
+
+use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
+use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
+use crate::net::snapshot_transfer;
+use crate::node::dns_publishers::DnsPublishers;
+use crate::node::inbox::Inbox;
+use crate::node::replica_handle::ReplicaHandle;
+use crate::observe::metrics::{Metrics, OpenCalls};
+use crate::task::Task;
+
+/// The clients with one name may use this fraction of a replica's connections: a quarter.
+const CONNECTION_QUOTA_DIVISOR: usize = 4;
+
+/// Maximum bytes of answers that the clients with one name have not read. Beyond it, connections
+/// with unread answers are closed.
+const CLIENT_UNREAD_BYTES_MAX: usize = 256 << 20;
+
+/// Maximum requests for an interface or the status between two ticks, for the clients with one name.
+/// Their answers are a hundred times as large. A connection that exceeds it is closed.
+const CLIENT_QUERIES_MAX: usize = 500;
+
+/// Connections that only operators may use, so that they can always revoke a token.
+const OPERATOR_CONNECTIONS: usize = 16;
+
+/// The clients of one replica.
+pub(crate) struct Clients {
+    replica: ReplicaHandle,
+    inbox: Inbox,
+    dns: Rc<DnsPublishers>,
+    keys: Rc<ReplicaKeys>,
+    audit: Rc<AuditLog>,
+    metrics: Rc<Metrics>,
+    connections: RefCell<HashMap<ConnectionId, Rc<ConnectedClient>>>,
+    /// The id of the newest connection.
+    last_id: Cell<u64>,
+    /// By client name. All operators share one entry.
+    usage: RefCell<HashMap<Option<String>, Rc<Usage>>>,
+    outbox: Outbox,
+    /// Backups that are being sent, and changes of the key file.
+    tasks: RefCell<Vec<Task>>,
+}
+
+struct ConnectedClient {
+    connection: Rc<Connection>,
+    authorizer: Authorizer,
+    source: Source,
+    calls: OpenCalls,
+}
+
+/// The resources that the clients with one name use.
+struct Usage {
+    connections: Cell<usize>,
+    /// See [`CLIENT_QUERIES_MAX`].
+    queries: Cell<usize>,
+    frames: FrameBudget,
+}
+
+impl Clients {
+    /// Connections get the ids after `first_id`. It must be random: after a restart, the log of a
+    /// durable replica may still open sessions for earlier connections.
+    pub(crate) fn new(
+        first_id: u64,
+        replica: ReplicaHandle,
+        inbox: Inbox,
+        dns: Rc<DnsPublishers>,
+        keys: Rc<ReplicaKeys>,
+        audit: Rc<AuditLog>,
+        metrics: Rc<Metrics>,
+    ) -> Self {
+        Self {
+            replica,
+            inbox,
+            dns,
+            keys,
+            audit,
+            metrics,
+            connections: RefCell::default(),
+            last_id: Cell::new(first_id),
+            usage: RefCell::default(),
+            outbox: Outbox::default(),
+            tasks: RefCell::default(),
+        }
+    }
+
+    /// Serves a client until it disconnects. `connections_max` is the limit for all clients together.
+    pub(crate) async fn serve(
+        &self,
+        connection: Rc<Connection>,
+        mut reader: Reader,
+        mut hello: ClientHello,
+        (identity, source): (Identity, Source),
+        connections_max: usize,
+    ) {
+        let usage = self.usage_of(&identity);
+        hello.origin.client_name = identity.client_name().map(str::to_owned);
+        let (welcome, authorizer) = self.answer_hello(&hello, &identity, source, connections_max);
+        connection.send(&welcome);
+        let Some(authorizer) = authorizer else { return };
+
+        let id = ConnectionId(self.last_id.get() + 1);
+        self.last_id.set(id.0);
+        let client = Rc::new(ConnectedClient {
+            connection: Rc::clone(&connection),
+            authorizer,
+            source,
+            calls: OpenCalls::default(),
+        });
+        self.connections.borrow_mut().insert(id, Rc::clone(&client));
+        usage.connections.update(|count| count + 1);
+        self.inbox.post(Event::Connected(id, hello.origin));
+        // A session must not expire while its client sends a large call.
+        let inbox = self.inbox.clone();
+        reader.report_progress(move || inbox.post(Event::Receiving(id)));
+        reader.accept_large_frames(&usage.frames);
+        let carried = connection.carry(&mut reader, CLIENT_FRAME_BYTES_MAX, |frame| {
+            self.handle(id, &client, read_message(frame)?)
+        });
+        let ended = tokio::select! {
+            biased;
+            ended = carried => ended,
+            ended = connection.report_drained(|| self.inbox.post(Event::Drained(id))) => {
+                ended.map_err(ReadError::Socket)
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!("client {} has disconnected: {error}", id.0);
+        }
+        usage.connections.update(|count| count - 1);
+        self.connections.borrow_mut().remove(&id);
+        self.inbox.post(Event::Disconnected(id));
+    }
+
+    fn usage_of(&self, identity: &Identity) -> Rc<Usage> {
+        let mut usage = self.usage.borrow_mut();
+        let entry = usage.entry(identity.client_name().map(str::to_owned)).or_insert_with(|| {
+            Rc::new(Usage {
+                connections: Cell::new(0),
+                queries: Cell::new(0),
+                frames: FrameBudget::new(CLIENT_BEGUN_BYTES_MAX),
+            })
+        });
+        Rc::clone(entry)
+    }
+
+    /// Returns the answer to a hello, and an authorizer if the client is accepted.
+    fn answer_hello(
+        &self,
+        hello: &ClientHello,
+        identity: &Identity,
+        source: Source,
+        connections_max: usize,
+    ) -> (Welcome, Option<Authorizer>) {
+        // Check the limits on connections.
+        let reserved = identity.client_name().map_or(0, |_| OPERATOR_CONNECTIONS);
+        if self.connections.borrow().len() + reserved >= connections_max {
+            let reason = "this replica has reached its maximum number of connections";
+            return (Welcome::NotYet(reason.into()), None);
+        }
+        let quota = connections_max / CONNECTION_QUOTA_DIVISOR;
+        if let Some(name) = identity.client_name()
+            && self.usage_of(identity).connections.get() >= quota
+        {
+            let reason = format!("client {name} has used its quota of {quota} connections");
+            self.audit.refusal("connection_refused", Some(identity), source, &reason);
+            return (Welcome::NotYet(reason), None);
+        }
+        // The replica may not be ready, or may not host the class.
+        let welcome = self.replica.answer_client_hello(hello);
+        let Welcome::Client { cluster, class, .. } = &welcome else { return (welcome, None) };
+        // Check the password. Skip a session of another cluster: the client sees the cluster id in
+        // the welcome, and disconnects.
+        let authorizer = Authorizer::new(identity.clone(), class.clone(), self.replica.clone());
+        if let Some((_, session)) = hello.session.filter(|(theirs, _)| theirs == cluster)
+            && let Err(denial) = authorizer.resume_session(session, hello.password)
+        {
+            self.audit.refusal("connection_refused", Some(identity), source, &denial.to_string());
+            return (Welcome::Refused(denial.to_string()), None);
+        }
+        (welcome, Some(authorizer))
+    }
+
+    /// Checks a request, and passes it on. An error closes the connection.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other requests only go to the inbox")]
+    fn handle(
+        &self,
+        id: ConnectionId,
+        client: &Rc<ConnectedClient>,
+        request: Request,
+    ) -> Result<(), FrameError> {
+        let ConnectedClient { connection, authorizer, source, calls } = &**client;
+        let identity = authorizer.identity();
+        if let Err(denial) = authorizer.check(&request) {
+            let reason = denial.to_string();
+            self.audit.refusal("request_refused", Some(identity), *source, &reason);
+            let answer = denial.answer(&request).ok_or(FrameError::Malformed(reason))?;
+            // The next turn sends all answers with one system call.
+            self.outbox.push(connection, &answer);
+            self.inbox.wake();
+            return Ok(());
+        }
+        if matches!(request, Request::Interface(_) | Request::Status)
+            && identity.client_name().is_some()
+        {
+            let queries = &self.usage_of(identity).queries;
+            queries.update(|count| count + 1);
+            if queries.get() > CLIENT_QUERIES_MAX {
+                let reason = "too many requests for an interface or the status";
+                self.audit.refusal("request_refused", Some(identity), *source, reason);
+                return Err(FrameError::Malformed(reason.into()));
+            }
+        }
+        match &request {
+            Request::Keys(change) => {
+                self.change_keys(Rc::clone(client), change.clone());
+                return Ok(());
+            }
+            // Only operators get the digest: computing it delays all other clients.
+            Request::Status if identity.client_name().is_some() => {
+                connection.send(&Answer::Status(Box::new(self.status())));
+                return Ok(());
+            }
+            Request::Admin(admin) => {
+                self.audit.request("admin", identity, *source, &admin.to_string());
+            }
+            Request::Backup => self.audit.request("backup", identity, *source, "snapshot save"),
+            Request::Call(call) if call.method.starts_with("__concoord") => {
+                self.audit_call(identity, *source, call);
+            }
+            Request::Call(call) => self.metrics.call_received(call, calls),
+            _ => {}
+        }
+        self.inbox.post(Event::Request(id, request));
+        Ok(())
+    }
+
+    /// Records calls that reset an object, revoke tokens, or read or replace the code.
+    fn audit_call(&self, identity: &Identity, source: Source, call: &Call) {
+        match self.replica.access(call) {
+            Access::Reset => {
+                let detail = format!("{} of {:.1100}", call.method, call.object.to_string());
+                self.audit.request("reset", identity, source, &detail);
+            }
+            Access::Revoke => {
+                let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+                if let Some(Value::Str(name)) = arguments.positional.first() {
+                    self.audit.request("revoke", identity, source, name);
+                }
+            }
+            Access::Code => self.audit.request("code", identity, source, &call.method),
+            Access::Public | Access::Read | Access::Write | Access::List => {}
+        }
+    }
+
+    /// Starts to change the key file. The operator gets the answer when the change is persisted.
+    fn change_keys(&self, client: Rc<ConnectedClient>, change: KeyChange) {
+        let keys = Rc::clone(&self.keys);
+        let audit = Rc::clone(&self.audit);
+        self.spawn(async move {
+            let result = keys.change(change).await.map_err(|error| error.to_string());
+            let (Ok(text) | Err(text)) = &result;
+            audit.request("key_change", client.authorizer.identity(), client.source, text);
+            let response = result.map_or_else(AdminResponse::Refused, AdminResponse::Done);
+            client.connection.send(&Answer::Admin(response));
+        });
+    }
+
+    fn spawn(&self, future: impl Future<Output = ()> + 'static) {
+        let mut tasks = self.tasks.borrow_mut();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(Task::spawn(future));
+    }
+
+    /// Renews the quota of queries, and enforces [`CLIENT_UNREAD_BYTES_MAX`].
+    pub(crate) fn tick(&self) {
+        for usage in self.usage.borrow().values() {
+            usage.queries.set(0);
+        }
+        let connections = self.connections.borrow();
+        let mut totals = HashMap::<&str, usize>::new();
+        for client in connections.values() {
+            if let bytes @ 1.. = client.connection.unread_bytes()
+                && let Some(name) = client.authorizer.identity().client_name()
+            {
+                let total = totals.entry(name).or_default();
+                *total += bytes;
+                if *total > CLIENT_UNREAD_BYTES_MAX {
+                    client.connection.close();
+                }
+            }
+        }
+    }
+
+    /// Queues an answer for the next [`Self::flush`]. Does nothing if the client has disconnected.
+    pub(crate) fn answer(&self, id: ConnectionId, mut answer: Answer) {
+        let connections = self.connections.borrow();
+        let Some(client) = connections.get(&id) else { return };
+        if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
+            self.metrics.call_answered(sequence, &client.calls);
+        }
+        // The core knows neither the sockets nor the publishers.
+        if let Answer::Status(status) = &mut answer {
+            self.complete(status);
+        }
+        if let Answer::Opened(session) = answer
+            && let Some(password) = client.authorizer.open_session(session)
+        {
+            self.outbox.push(&client.connection, &Answer::Password(password));
+        }
+        self.outbox.push(&client.connection, &answer);
+    }
+
+    fn connection(&self, id: ConnectionId) -> Option<Rc<Connection>> {
+        Some(Rc::clone(&self.connections.borrow().get(&id)?.connection))
+    }
+
+    /// Sends the queued answers.
+    pub(crate) fn flush(&self) {
+        self.outbox.flush();
+    }
+
+    /// Starts to send a backup to a client. Does nothing if the client has disconnected.
+    pub(crate) fn send_backup(
+        &self,
+        id: ConnectionId,
+        metadata: SnapshotMetadata,
+        snapshot: Snapshot,
+    ) {
+        if let Some(connection) = self.connection(id) {
+            self.spawn(snapshot_transfer::send_backup(connection, metadata, snapshot));
+        }
+    }
+
+    /// Makes the connection post [`Event::Drained`] once it has sent all queued answers.
+    pub(crate) fn drain(&self, id: ConnectionId) {
+        if let Some(connection) = self.connection(id) {
+            connection.request_report();
+        }
+    }
+
+    /// Sends what the socket takes now, and closes the connection of a client.
+    pub(crate) fn disconnect(&self, id: ConnectionId) {
+        if let Some(connection) = self.connection(id) {
+            connection.flush();
+            connection.close();
+        }
+    }
+
+    /// Returns the current status without the digest, which takes long for a large object.
+    pub(crate) fn status(&self) -> Status {
+        let mut status = self.replica.status_without_digest();
+        self.complete(&mut status);
+        status
+    }
+
+    /// Adds the fields that the core does not know: connections, DNS status and latencies.
+    fn complete(&self, status: &mut Status) {
+        status.connections = self.connections.borrow().len() as u64;
+        status.dns_status = self.dns.status();
+        status.latencies = self.metrics.latencies();
+    }
+}

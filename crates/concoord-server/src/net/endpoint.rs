@@ -1,0 +1,72 @@
+//! The network endpoint of a replica.
+
+use std::io;
+use std::rc::Rc;
+
+use tokio::net::TcpListener;
+
+use crate::RunError;
+use crate::access::{AuditLog, Authenticator, ReplicaKeys};
+use crate::net::clients::Clients;
+use crate::net::dialer::Dialer;
+use crate::net::listener::{Acceptor, Listener};
+use crate::net::peers::Peers;
+use crate::node::config::ReplicaConfig;
+use crate::node::dns_publishers::DnsPublishers;
+use crate::node::inbox::Inbox;
+use crate::node::replica_handle::ReplicaHandle;
+use crate::observe::metrics::Metrics;
+use crate::task::Task;
+
+/// The sockets, keys and DNS records of a replica. They outlive its incarnations.
+pub(crate) struct Endpoint {
+    listener: Rc<Listener>,
+    keys: Rc<ReplicaKeys>,
+    pub(crate) audit: Rc<AuditLog>,
+    pub(crate) dns: Rc<DnsPublishers>,
+}
+
+impl Endpoint {
+    pub(crate) fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
+        let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
+        let listener = Rc::new(Listener::new(tcp, metrics, &config.advertise)?);
+        let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);
+        let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
+        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })
+    }
+
+    /// Connects an incarnation to the network. The task accepts connections.
+    pub(crate) fn attach(
+        &self,
+        replica: &ReplicaHandle,
+        inbox: &Inbox,
+        metrics: &Rc<Metrics>,
+    ) -> io::Result<(Rc<Clients>, Peers, Task)> {
+        let Self { listener, keys, audit, dns } = self;
+        let authenticator =
+            Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
+        let first_id = getrandom::u64().map_err(io::Error::other)? >> 1;
+        let clients = Rc::new(Clients::new(
+            first_id,
+            replica.clone(),
+            inbox.clone(),
+            dns.clone(),
+            keys.clone(),
+            audit.clone(),
+            metrics.clone(),
+        ));
+        let source = listener.local_addr()?.ip();
+        let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
+        let peers = Peers::new(dialer, replica.clone(), inbox.clone());
+        let acceptor = Rc::new(Acceptor {
+            listener: listener.clone(),
+            keys: keys.clone(),
+            authenticator,
+            audit: audit.clone(),
+            clients: clients.clone(),
+            metrics: metrics.clone(),
+            peers: peers.incoming(),
+        });
+        Ok((clients, peers, Task::spawn(acceptor.run())))
+    }
+}

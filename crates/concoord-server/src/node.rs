@@ -1,0 +1,9 @@
+//! A running replica: its configuration, the task that drives it, and how other tasks reach it.
+
+pub mod config;
+pub(crate) mod dns_publishers;
+pub(crate) mod driver;
+pub(crate) mod inbox;
+pub(crate) mod process_watch;
+pub(crate) mod replica_handle;
+pub(crate) mod test_clock;

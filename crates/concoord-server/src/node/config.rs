@@ -1,0 +1,291 @@
+//! The configuration of a replica.
+
+use std::ffi::OsString;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord::Bootstrap;
+use concoord_auth::Credentials;
+use concoord_core::builtin;
+use concoord_core::format::durable::Snapshot;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits;
+use concoord_protocol::message::SnapshotMetadata;
+
+/// Interval between two ticks, by which the replica measures time.
+pub(crate) const TICK: Duration = Duration::from_millis(20);
+
+/// Interval of the heartbeats that a leader sends to its followers.
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
+
+/// Silence of the leader after which an election may start: more than the loss of two heartbeats. A
+/// broken connection starts one at once, so this may be long enough for a busy machine.
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
+
+/// How long a disk operation may take before a leader transfers the leadership to a replica with a
+/// faster disk.
+pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a replica waits before it starts a new cluster. Members of a cluster that it once
+/// belonged to may still know its address and connect to it in this time.
+pub(crate) const GREETING: Duration = Duration::from_millis(300);
+
+/// The configuration of a replica.
+pub struct ReplicaConfig {
+    /// The address at which clients and peers reach this replica. It differs from that of the
+    /// listener if the listener has a wildcard address or is behind an address translation.
+    pub advertise: Address,
+    /// Members of the cluster to join. If this is empty and there are no `join_names` or
+    /// `founders`, the replica starts a new cluster alone.
+    pub bootstrap: Vec<Address>,
+    /// The sorted addresses of the replicas that found a cluster together, including this one.
+    pub founders: Vec<Address>,
+    /// Domain names of members of the cluster to join. They are looked up while there is no leader.
+    pub join_names: Option<Bootstrap>,
+    /// The backup that a new cluster starts with.
+    pub restore: Option<Backup>,
+    /// The data folder of a durable replica; `None` to store the state in memory only.
+    pub data_dir: Option<PathBuf>,
+    /// The file with the keys of the cluster. It is created if it does not exist.
+    pub key_file: PathBuf,
+    /// The file of the audit log; `None` to write its records to the ordinary log.
+    pub audit_log: Option<PathBuf>,
+    /// A socket that serves metrics to other hosts. It must not block.
+    pub metrics: Option<TcpListener>,
+    /// The hosted objects.
+    pub object: ObjectSpec,
+    /// Silence after which a session expires.
+    pub session_timeout: Duration,
+    /// Silence after which a member is removed, if the others have a quorum.
+    pub dead_timeout: Duration,
+    /// Whether `dead_timeout` also applies to durable members.
+    pub removes_durable: bool,
+    /// Size of the log in bytes after which a durable replica writes a snapshot.
+    pub snapshot_bytes: usize,
+    /// Whether it remains a learner until an operator promotes it.
+    pub learner: bool,
+    /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
+    /// firewall or proxy may refuse connections in its place.
+    pub refused_is_dead: bool,
+    /// Whether to hide the identity of this process from peers. Then they can't watch its end, as
+    /// if it ran on another host.
+    pub hides_process: bool,
+    /// The name server of this replica, if it has one.
+    pub dns: Option<concoord_dns::DnsSpec>,
+    /// The records in Amazon Route 53 that this replica updates, if any.
+    pub route53: Option<concoord_route53::Route53Spec>,
+}
+
+/// The first object of a cluster, and the worker if there is one. Other objects of built-in classes
+/// need not be configured.
+#[derive(Clone, Debug)]
+pub struct ObjectSpec {
+    /// The class of the first object.
+    pub class: String,
+    /// The worker, which hosts the classes that are not built-in. It runs only if there are any.
+    pub worker: WorkerSpec,
+    /// Whether the replica is a witness, which has no objects.
+    pub witness: bool,
+}
+
+impl ObjectSpec {
+    /// Creates the specification for these classes. The first object of the cluster has the first
+    /// one. `worker` specifies the worker for the classes that are not built-in.
+    ///
+    /// # Panics
+    /// If `classes` is empty.
+    #[must_use]
+    pub fn of(classes: &[String], worker: impl FnOnce(Vec<String>) -> WorkerSpec) -> Self {
+        let class = classes.first().expect("a cluster needs a first object").clone();
+        let hosted: Vec<String> =
+            classes.iter().filter(|class| builtin::built_in(class).is_none()).cloned().collect();
+        Self { class, worker: worker(hosted), witness: false }
+    }
+}
+
+/// A backup that a new cluster starts with.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// What the file says about the snapshot.
+    pub metadata: SnapshotMetadata,
+    /// The state.
+    pub snapshot: Snapshot,
+    /// How a migration to other code reads the state.
+    pub fields: FieldMatching,
+}
+
+/// How new code finds the values of the fields of its data classes in a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldMatching {
+    /// By their names. The backup's own code must run, since only that knows them.
+    ByName,
+    /// By their position, which is wrong for a class whose fields have changed.
+    ByPosition,
+}
+
+/// How to start the worker.
+#[derive(Clone, Debug)]
+pub struct WorkerSpec {
+    /// The classes to load from the files of this host, each as `module.Class`. A replica of an
+    /// existing cluster needs none: it runs the cluster's code.
+    pub classes: Vec<String>,
+    /// For each Python: the program and its arguments. Its standard input is a socket to the
+    /// replica. The replica uses the first one that has the versions which the code needs.
+    pub commands: Vec<Vec<OsString>>,
+    /// How long loading the classes or restoring a state may take.
+    pub load_timeout: Duration,
+    /// How long a call may take before the worker is killed.
+    pub apply_timeout: Duration,
+}
+
+impl WorkerSpec {
+    /// How long it may take to find a call at which workers hang. The first worker hangs at it. The
+    /// next ones run all unanswered calls one by one, until two of them have hung at the call.
+    pub(crate) fn diagnosis_timeout(&self) -> Duration {
+        4 * self.apply_timeout
+    }
+
+    /// The worker for Python classes, with these interpreters.
+    #[must_use]
+    pub fn python(pythons: &[PathBuf], classes: Vec<String>) -> Self {
+        let arguments = crate::hosting::python_process::arguments("concoord._worker");
+        let commands = pythons.iter().map(|python| [&[python.into()], &arguments[..]].concat());
+        Self {
+            classes,
+            commands: commands.collect(),
+            load_timeout: Duration::from_secs(60),
+            apply_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// Why a configuration is invalid, and what to change.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(String);
+
+fn refuse(reason: impl Into<String>) -> Result<(), ConfigError> {
+    Err(ConfigError(reason.into()))
+}
+
+impl ReplicaConfig {
+    /// Creates a configuration with default values for everything else.
+    #[must_use]
+    pub fn new(advertise: Address, object: ObjectSpec) -> Self {
+        Self {
+            advertise,
+            bootstrap: Vec::new(),
+            founders: Vec::new(),
+            join_names: None,
+            restore: None,
+            data_dir: None,
+            key_file: Credentials::find(None).path(),
+            audit_log: None,
+            metrics: None,
+            object,
+            session_timeout: limits::SESSION_TIMEOUT,
+            dead_timeout: limits::DEAD_TIMEOUT,
+            removes_durable: false,
+            snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
+            learner: false,
+            refused_is_dead: false,
+            hides_process: false,
+            dns: None,
+            route53: None,
+        }
+    }
+
+    /// Checks the configuration.
+    ///
+    /// # Errors
+    /// If it is invalid. The message says what to change.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        let advertise = &self.advertise;
+        let joins =
+            !self.bootstrap.is_empty() || self.join_names.is_some() || !self.founders.is_empty();
+        if advertise.as_ip().is_some_and(|address| address.ip().is_unspecified())
+            || advertise.port() == 0
+        {
+            return refuse(format!(
+                "other hosts can't reach {advertise}: name the address that clients use"
+            ));
+        }
+        if self.bootstrap.contains(advertise) {
+            return refuse(format!(
+                "{advertise} is the address of this replica: name another one to join, or none to \
+                 start a cluster"
+            ));
+        }
+        if self.restore.is_some() && joins {
+            return refuse("a backup can only start a new cluster: name no replica to join");
+        }
+        if self.object.witness && !joins {
+            return refuse("a witness can't start a cluster: name a replica to join");
+        }
+        at_least("session_timeout", self.session_timeout, 2 * TICK)?;
+        at_least("dead_timeout", self.dead_timeout, 2 * ELECTION_TIMEOUT)?;
+        let worker = &self.object.worker;
+        if worker.commands.is_empty() || worker.commands.iter().any(Vec::is_empty) {
+            return refuse("the command of the worker is empty: name the program to run");
+        }
+        at_least("apply_timeout", worker.apply_timeout, Duration::from_millis(1))?;
+        at_least("load_timeout", worker.load_timeout, Duration::from_millis(1))
+    }
+}
+
+fn at_least(name: &str, given: Duration, min: Duration) -> Result<(), ConfigError> {
+    if given < min {
+        return refuse(format!("{name} is {given:?}, but must be at least {min:?}"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config() -> ReplicaConfig {
+        let object = ObjectSpec::of(&["counter.Counter".into()], |classes| {
+            WorkerSpec::python(&["python3".into()], classes)
+        });
+        ReplicaConfig::new(([127, 0, 0, 1], 14000).into(), object)
+    }
+
+    fn refusal(config: &ReplicaConfig) -> String {
+        config.check().unwrap_err().to_string()
+    }
+
+    #[test]
+    fn defaults_are_valid() {
+        assert_eq!(config().check(), Ok(()));
+    }
+
+    #[test]
+    fn unspecified_address_is_refused() {
+        let mut config = config();
+        config.advertise = ([0, 0, 0, 0], 14000).into();
+        assert!(refusal(&config).contains("other hosts can't reach"));
+    }
+
+    #[test]
+    fn replica_can_not_join_itself() {
+        let mut config = config();
+        config.bootstrap = vec![config.advertise.clone()];
+        assert!(refusal(&config).contains("is the address of this replica"));
+    }
+
+    #[test]
+    fn witness_needs_a_replica_to_join() {
+        let mut config = config();
+        config.object.witness = true;
+        assert!(refusal(&config).contains("a witness can't start a cluster"));
+        config.bootstrap = vec![([127, 0, 0, 1], 14001).into()];
+        assert_eq!(config.check(), Ok(()));
+    }
+
+    #[test]
+    fn election_timeout_is_at_least_three_heartbeats() {
+        assert!(ELECTION_TIMEOUT >= 3 * HEARTBEAT, "two lost heartbeats must start no election");
+    }
+}

@@ -1,0 +1,593 @@
+//! The driver: the one task that owns a replica.
+//!
+//! Each turn passes all pending events to the replica and performs the actions that it returns. The
+//! driver also owns the components that these actions concern: clients, peers, processes and the
+//! worker. Their tasks end with it.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use concoord::Bootstrap;
+use concoord_auth::KeyFileError;
+use concoord_core::format::durable::Recovered;
+use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
+use concoord_protocol::address::Address;
+use concoord_protocol::code::Code;
+use concoord_protocol::view::{Member, ReplicaId, Role, View};
+use serde_json::{Value as Json, json};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
+use tokio::time::MissedTickBehavior;
+
+use crate::access::AuditLog;
+use crate::date::wall_ms;
+use crate::fail_point::{before_action, maybe_abort};
+use crate::hosting::journal::CrashRecord;
+use crate::hosting::local_code;
+use crate::hosting::worker::LoadError;
+use crate::hosting::worker_switch::WorkerSwitch;
+use crate::net::clients::Clients;
+use crate::net::endpoint::Endpoint;
+use crate::net::peers::Peers;
+use crate::node::config::{
+    Backup, ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
+};
+use crate::node::dns_publishers::DnsPublishers;
+use crate::node::inbox::Inbox;
+use crate::node::process_watch::{ProcessWatch, own_process};
+use crate::node::replica_handle::ReplicaHandle;
+use crate::node::test_clock::TestClock;
+use crate::observe::metrics::Metrics;
+use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class, was_rebuilt};
+use crate::task::Task;
+
+/// How often the driver yields before a turn at most. It yields again only if that has brought at
+/// least [`MANY_EVENTS`].
+const COLLECT_MAX: usize = 4;
+const MANY_EVENTS: usize = 16;
+
+/// How long a replica that is stopped may take to leave the view.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long one lookup of the names of other replicas may take.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause between two lookups.
+const LOOK_UP_PAUSE: Duration = Duration::from_secs(2);
+
+/// Why a replica could not start, or stopped by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The key file can't be used.
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
+    /// The object could not be loaded.
+    #[error(transparent)]
+    Object(#[from] LoadError),
+    /// The system refused a resource, such as a socket or random numbers.
+    #[error("the system refuses what a replica needs: {0}")]
+    System(#[from] io::Error),
+    /// The data folder can't be used.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The backup can't be restored here, or the replica can't continue.
+    #[error("{0}")]
+    Stopped(String),
+}
+
+/// Creates the runtime for [`run`]. It has one thread, so no other task on it may block.
+///
+/// # Errors
+/// If the system can't provide the resources, such as file descriptors.
+pub fn runtime() -> io::Result<LocalRuntime> {
+    Builder::new_current_thread().enable_all().build_local(LocalOptions::default())
+}
+
+/// Runs a replica on `listener` until `shutdown` completes.
+///
+/// After `shutdown` the replica has one second to leave the view. `serving` is called once, when
+/// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
+///
+/// Raises the limit on open files of this process to the maximum that the system allows.
+///
+/// # Errors
+/// If the replica can't start or can't continue.
+///
+/// # Panics
+/// Outside a [`LocalRuntime`] or `LocalSet`. [`runtime`] creates a suitable runtime.
+pub async fn run(
+    listener: TcpListener,
+    mut config: ReplicaConfig,
+    serving: impl FnOnce(),
+    shutdown: impl Future<Output = ()>,
+) -> Result<String, RunError> {
+    config.check()?;
+    if let Err(error) = concoord_os::raise_file_limit() {
+        tracing::debug!("the limit on open files can't be raised: {error}");
+    }
+    let endpoint = Endpoint::open(listener, &mut config)?;
+    let mut shutdown = pin!(shutdown);
+    let mut serving = Some(serving);
+    let mut bootstrap = config.bootstrap.clone();
+    // Only the first incarnation restores the backup. Later ones join an existing cluster.
+    let mut restore = config.restore.take();
+    let mut disk = Disk::default();
+    loop {
+        let mut driver = tokio::select! {
+            driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
+            () = &mut shutdown => return Ok("stopped before it had started".into()),
+        };
+        match driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await {
+            End::Stop(reason) => {
+                CrashRecord::close(&driver.crash_record).await;
+                return reason.map_err(RunError::Stopped);
+            }
+            End::Restart(addresses, reason) => {
+                drop(driver);
+                tracing::warn!("this replica restarts as a new member: {reason}");
+                disk.discard(&addresses)?;
+                bootstrap = [addresses, config.bootstrap.clone()].concat();
+            }
+        }
+    }
+}
+
+/// The data folder of a durable replica. It outlives the incarnations of the replica.
+#[derive(Default)]
+struct Disk(Option<Storage>);
+
+impl Disk {
+    /// Opens the data folder at the first start. Returns the persisted state, if there is any.
+    fn open(&mut self, config: &ReplicaConfig) -> Result<Option<Recovered>, RunError> {
+        let Some(folder) = &config.data_dir else { return Ok(None) };
+        if self.0.is_some() {
+            // An earlier incarnation opened the folder and has discarded its state.
+            return Ok(None);
+        }
+        let owner =
+            FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
+        let (storage, recovered) = Storage::open(folder, owner)?;
+        self.0 = Some(storage);
+        Ok(recovered)
+    }
+
+    fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
+        self.0.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
+    }
+
+    /// Returns the id of the replica. Without a data folder, each incarnation has a new one.
+    fn replica_id(&self) -> io::Result<ReplicaId> {
+        match &self.0 {
+            Some(storage) => Ok(storage.replica()),
+            None => Ok(ReplicaId(random()?)),
+        }
+    }
+
+    /// Returns where the state of the replica is stored: a folder, or `memory`.
+    fn location(&self) -> String {
+        let Some(storage) = &self.0 else { return "memory".into() };
+        let path = storage.path();
+        std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
+    }
+
+    /// Logs what was found in the data folder, if there is one.
+    fn describe(&self, replica: &Replica) {
+        if self.0.is_none() {
+            return;
+        }
+        let location = self.location();
+        match replica.status_without_digest().view {
+            Some(view) => {
+                let index = replica.applied();
+                tracing::info!("data folder {location}: entry {index} of cluster {}", view.cluster);
+            }
+            None => tracing::info!("data folder {location}: it holds no state yet"),
+        }
+    }
+
+    /// Opens the record of calls that kill the replica. Without a data folder, it records nothing.
+    fn crash_record(&self, replica: &Replica) -> CrashRecord {
+        let Some(storage) = &self.0 else { return CrashRecord::default() };
+        let boot = concoord_os::own_identity().map(|process| process.boot).unwrap_or_default();
+        CrashRecord::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
+    }
+
+    fn storage(&self) -> &Storage {
+        self.0.as_ref().expect("only a durable replica asks for this")
+    }
+
+    /// Returns the next storage event. Without a data folder, it never returns.
+    async fn next(&mut self) -> StorageEvent {
+        match &mut self.0 {
+            Some(storage) => storage.next().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// How an incarnation of the replica ends.
+enum End {
+    /// The process is done: `Ok` if the replica was stopped, `Err` if it can't continue.
+    Stop(Result<String, String>),
+    /// The replica discards its state and joins the cluster again through these addresses.
+    Restart(Vec<Address>, String),
+}
+
+/// One incarnation of the replica. A new one begins when the replica has to join again.
+struct Driver {
+    replica: Rc<RefCell<Replica>>,
+    inbox: Inbox,
+    clients: Rc<Clients>,
+    peers: Peers,
+    processes: ProcessWatch,
+    workers: WorkerSwitch,
+    crash_record: Rc<RefCell<CrashRecord>>,
+    /// The code in the files of this host.
+    local_code: Arc<Code>,
+    dns: Rc<DnsPublishers>,
+    audit: Rc<AuditLog>,
+    metrics: Rc<Metrics>,
+    started: Instant,
+    test_clock: TestClock,
+    _acceptor: Task,
+    _name_lookup: Option<Task>,
+}
+
+impl Driver {
+    async fn start(
+        endpoint: &Endpoint,
+        config: &ReplicaConfig,
+        disk: &mut Disk,
+        mut bootstrap: Vec<Address>,
+        backup: Option<Backup>,
+    ) -> Result<Self, RunError> {
+        let process = own_process().filter(|_| !config.hides_process);
+        // The tasks that start here post events, which the first turn handles.
+        let inbox = Inbox::default();
+        let has_cluster = !bootstrap.is_empty()
+            || config.join_names.is_some()
+            || config.data_dir.as_deref().and_then(stored_class).is_some();
+        let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
+        let local_code = Arc::clone(&hosting.code);
+        let mut restore = None;
+        if let Some(backup) = backup {
+            let migrated = local_code::migrate_backup(backup, &config.object, &local_code).await;
+            restore = Some(migrated.map_err(|error| RunError::Stopped(error.to_string()))?);
+        }
+
+        let is_first = disk.0.is_none();
+        let recovered = disk.open(config)?;
+        if recovered.is_some() && restore.is_some() {
+            return Err(RunError::Stopped(
+                "the data folder holds a replica already: name an empty one with --data-dir, or \
+                 start that replica with `concoord replica`"
+                    .into(),
+            ));
+        }
+        if let (Some(storage), None) = (&disk.0, &recovered) {
+            // If this replica has discarded its state, it must join its cluster again, not create another.
+            bootstrap.extend_from_slice(storage.rejoin());
+        }
+        let has_class = hosting.object.is_some() || !local_code.interfaces.is_empty();
+        if !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt) {
+            // A founder can only join if it has no class, or if it has belonged to a cluster.
+            bootstrap.extend_from_slice(&config.founders);
+        }
+        let member = Member {
+            process: process.clone(),
+            durable: disk.0.is_some(),
+            learner: config.learner,
+            witness: config.object.witness,
+            domain: endpoint.dns.domain.clone(),
+            ..Member::new(disk.replica_id()?, config.advertise.clone())
+        };
+        let core = Config { bootstrap, restore, ..core_config(config, member)? };
+        let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
+        if is_first {
+            disk.describe(&replica);
+        }
+
+        let crash_record = Rc::new(RefCell::new(disk.crash_record(&replica)));
+        let spec = config.object.worker.clone();
+        let replica = Rc::new(RefCell::new(replica));
+        let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
+        let metrics = Rc::new(Metrics::new(handle.clone()));
+        let (clients, mut peers, acceptor) = endpoint.attach(&handle, &inbox, &metrics)?;
+        peers.follow(&replica.borrow().contacts());
+        let names = config.join_names.clone();
+        let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
+        Ok(Self {
+            replica,
+            clients,
+            peers,
+            processes: ProcessWatch::new(process, inbox.clone()),
+            workers: WorkerSwitch::new(spec, inbox.clone(), worker, Rc::clone(&crash_record)),
+            crash_record,
+            local_code,
+            inbox,
+            dns: Rc::clone(&endpoint.dns),
+            audit: Rc::clone(&endpoint.audit),
+            metrics,
+            started: Instant::now(),
+            test_clock: TestClock::from_environment(),
+            _acceptor: acceptor,
+            _name_lookup: lookup,
+        })
+    }
+
+    /// Takes turns until this incarnation ends.
+    async fn drive(
+        &mut self,
+        disk: &mut Disk,
+        serving: &mut Option<impl FnOnce()>,
+        mut shutdown: Pin<&mut impl Future<Output = ()>>,
+    ) -> End {
+        let mut ticks = tokio::time::interval(TICK);
+        // If this process was stopped or had no CPU time, the missed ticks don't count as silence
+        // of the peers.
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut leave_timeout = pin!(tokio::time::sleep(Duration::MAX));
+        let mut leaving = false;
+        let mut timer_deadline = None;
+        // All turns use the same buffers.
+        let mut events = Vec::new();
+        let mut actions = Vec::new();
+        let mut storage_actions = Vec::new();
+        loop {
+            tokio::select! {
+                () = self.inbox.woken() => {}
+                event = disk.next() => {
+                    if let Some(end) = self.on_storage_event(event) {
+                        return end;
+                    }
+                }
+                _ = ticks.tick() => {
+                    self.publish();
+                    self.inbox.post(Event::Tick);
+                }
+                () = sleep_until(timer_deadline) => {}
+                () = &mut shutdown, if !leaving => {
+                    leaving = true;
+                    leave_timeout.set(tokio::time::sleep(LEAVE_TIMEOUT));
+                    self.inbox.post(Event::Leave);
+                }
+                () = &mut leave_timeout, if leaving => {
+                    let reason = "stopped; the other members have not answered in time";
+                    return End::Stop(Ok(reason.into()));
+                }
+            }
+            self.collect_events().await;
+            self.workers.advance();
+            timer_deadline = self.turn(&mut events, &mut actions);
+            maybe_abort("driver::turn");
+            let mut end = None;
+            for action in actions.drain(..) {
+                if matches!(action, Action::Persist(_) | Action::Save(_)) {
+                    storage_actions.push(action);
+                } else {
+                    end = self.perform(action, disk, serving).or(end);
+                }
+            }
+            // Start the slowest path first: messages to peers, whose disks must persist them, then
+            // this disk. Answers to clients go last. They depend on neither: the core returns an
+            // answer only after what it depends on is persisted.
+            self.peers.flush();
+            for action in storage_actions.drain(..) {
+                end = self.perform(action, disk, serving).or(end);
+            }
+            self.clients.flush();
+            if let Some(end) = end {
+                return end;
+            }
+        }
+    }
+
+    /// Passes a storage event to the replica. Returns how the replica ends if its disk failed.
+    fn on_storage_event(&self, event: StorageEvent) -> Option<End> {
+        maybe_abort("driver::stored");
+        match event {
+            StorageEvent::Persisted(number) => self.inbox.post(Event::Persisted(number)),
+            StorageEvent::Saved(index, result) => {
+                self.inbox.post(Event::Saved(index, result.map_err(Into::into)));
+            }
+            StorageEvent::Full(reason) => {
+                tracing::error!("{reason}; this replica confirms no entries until there is space");
+            }
+            StorageEvent::SpaceAvailable => tracing::info!("the disk has space again"),
+            StorageEvent::Failed(reason) => {
+                let advice = "this replica stops, because the state of its disk is unknown";
+                return Some(End::Stop(Err(format!("{reason}: {advice}; the others continue"))));
+            }
+        }
+        None
+    }
+
+    /// Yields, so that tasks with readable sockets can post their events for this turn. Repeats that
+    /// while it brings many: each log entry and each message to a peer then carries more calls.
+    async fn collect_events(&self) {
+        let mut collected = 0;
+        for _ in 0..COLLECT_MAX {
+            tokio::task::yield_now().await;
+            let pending = self.inbox.len();
+            if pending < collected + MANY_EVENTS {
+                return;
+            }
+            collected = pending;
+        }
+    }
+
+    /// Passes all pending events to the replica and collects the actions of one turn. Returns the
+    /// deadline of the next timer of an object, if it is less than one tick away.
+    fn turn(&mut self, events: &mut Vec<Event>, actions: &mut Vec<Action>) -> Option<Instant> {
+        let start = Instant::now();
+        self.inbox.take(events);
+        self.metrics.record_events(events, start);
+        let mut replica = self.replica.borrow_mut();
+        if let Some(time) = self.test_clock.take_advance() {
+            replica.step(Event::ClockAdvanced(time));
+        }
+        for event in events.drain(..) {
+            replica.step(event);
+        }
+        let now = self.started.elapsed();
+        replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
+        self.metrics.record_turn(start, actions, replica.leader_term());
+        if !replica.code().interfaces.is_empty() {
+            self.crash_record.borrow_mut().record_progress(replica.last_run_step(), start);
+        }
+        replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
+    }
+
+    /// Performs an action of the replica. Messages are only queued: they are sent at the end of the
+    /// turn. Returns how the replica ends, if the action ends it.
+    fn perform(
+        &mut self,
+        action: Action,
+        disk: &Disk,
+        serving: &mut Option<impl FnOnce()>,
+    ) -> Option<End> {
+        maybe_abort(before_action(&action));
+        match action {
+            Action::Answer(connection, answer) => self.clients.answer(connection, answer),
+            Action::Send(to, message) => self.peers.send(to, message),
+            Action::HangUp(peer) => self.peers.hang_up(peer),
+            Action::Worker(action) => {
+                let step_of = |number| self.replica.borrow().step_of(number);
+                self.crash_record.borrow_mut().examine(&action, step_of);
+                self.workers.request(action);
+            }
+            Action::Contacts => self.peers.follow(&self.replica.borrow().contacts()),
+            Action::Backup(connection, metadata, snapshot) => {
+                self.clients.send_backup(connection, metadata, snapshot);
+            }
+            Action::View(view) => self.audit.change("members", &members_as_json(&view)),
+            Action::NewCluster(cluster) => {
+                tracing::info!("NEW CLUSTER {cluster} in {}", disk.location());
+            }
+            Action::Watch(id, process) => self.processes.watch(id, process),
+            Action::Persist(persist) => disk.storage().persist(persist),
+            Action::Save(snapshot) => disk.storage().save(snapshot),
+            Action::Serving => {
+                // Publish first: a user who sees that calls are served may query the DNS at once.
+                self.publish();
+                if let Some(serving) = serving.take() {
+                    local_code::report_difference(&self.local_code, self.replica.borrow().code());
+                    serving();
+                }
+            }
+            Action::Note(level, text) => log(level, &text),
+            Action::Drain(connection) => self.clients.drain(connection),
+            Action::Disconnect(connection) => self.clients.disconnect(connection),
+            Action::Restart(bootstrap, reason) => return Some(End::Restart(bootstrap, reason)),
+            Action::Stop(Ok(reason)) => return Some(End::Stop(Ok(reason.to_string()))),
+            Action::Stop(Err(error)) => return Some(End::Stop(Err(error.to_string()))),
+        }
+        None
+    }
+
+    fn publish(&self) {
+        self.dns.publish(|| self.replica.borrow().status_without_digest());
+    }
+}
+
+/// Creates the replica from its persisted state, or a new one if there is none. If it is `joining`,
+/// a new replica waits for the addresses of members, and never starts a cluster.
+fn create_replica(
+    config: Config,
+    hosting: Hosting,
+    recovered: Option<Recovered>,
+    joining: bool,
+) -> Result<Replica, RunError> {
+    if let Some(recovered) = recovered {
+        maybe_abort("driver::recover");
+        return Replica::recover(config, hosting, recovered)
+            .map_err(|error| RunError::Stopped(error.to_string()));
+    }
+    let replica = Replica::new(config, hosting);
+    Ok(if joining { replica.joining() } else { replica })
+}
+
+/// Returns the configuration of the core, without replicas to join and without a state to restore.
+fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
+    let mut session_secret = [0; 32];
+    getrandom::fill(&mut session_secret).map_err(io::Error::other)?;
+    Ok(Config {
+        session_secret,
+        member,
+        bootstrap: Vec::new(),
+        founders: config.founders.clone(),
+        restore: None,
+        seed: random()?,
+        tick: TICK,
+        election_timeout: ELECTION_TIMEOUT,
+        heartbeat: HEARTBEAT,
+        session_timeout: config.session_timeout,
+        dead_timeout: config.dead_timeout,
+        removes_durable: config.removes_durable,
+        snapshot_bytes: config.snapshot_bytes,
+        disk_timeout: DISK_TIMEOUT,
+        worker_timeout: config.object.worker.diagnosis_timeout(),
+        refused_is_dead: config.refused_is_dead,
+        greeting: GREETING,
+    })
+}
+
+/// Looks up the names of other replicas whenever this one has no leader. If all members that it
+/// knew have moved or were replaced, only the names lead to the current ones.
+async fn look_up(names: Bootstrap, replica: ReplicaHandle, inbox: Inbox) {
+    let mut last_error = String::new();
+    loop {
+        match concoord::tokio::look_up(&names, LOOK_UP_TIMEOUT).await {
+            Ok(addresses) => {
+                inbox.post(Event::Found(addresses.into_iter().map(Address::Ip).collect()));
+                last_error.clear();
+            }
+            // Log each error once, not at every attempt.
+            Err(error) if error.to_string() != last_error => {
+                last_error = error.to_string();
+                tracing::debug!("no replica to join was found: {last_error}");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(LOOK_UP_PAUSE).await;
+        while replica.has_leader() {
+            tokio::time::sleep(LOOK_UP_PAUSE).await;
+        }
+    }
+}
+
+/// Sleeps until `deadline`. Without one, it never returns.
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn members_as_json(view: &View) -> Json {
+    let members = view.members.iter().map(|(Member { id, address, .. }, role)| {
+        json!({ "id": id.to_string(), "address": address, "voter": *role == Role::Voter })
+    });
+    members.collect()
+}
+
+fn log(level: tracing::Level, text: &str) {
+    match level {
+        tracing::Level::ERROR => tracing::error!("{text}"),
+        tracing::Level::WARN => tracing::warn!("{text}"),
+        tracing::Level::INFO => tracing::info!("{text}"),
+        tracing::Level::DEBUG => tracing::debug!("{text}"),
+        tracing::Level::TRACE => tracing::trace!("{text}"),
+    }
+}
+
+fn random() -> io::Result<u64> {
+    getrandom::u64().map_err(io::Error::other)
+}

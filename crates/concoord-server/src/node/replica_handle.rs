@@ -1,0 +1,80 @@
+//! What tasks ask the replica between two turns: greetings, its status, and facts for access control.
+//!
+//! They need the answer at once. Everything else reaches the replica as an event in the
+//! [`Inbox`]. Only the driver gives the replica turns.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use concoord_core::replica::Replica;
+use concoord_protocol::call::{Access, Call};
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
+use jiff::Timestamp;
+
+use crate::date::timestamp;
+use crate::node::inbox::Inbox;
+
+/// A handle to the replica of one driver. See the methods of [`Replica`] with the same names.
+#[derive(Clone)]
+pub(crate) struct ReplicaHandle {
+    replica: Rc<RefCell<Replica>>,
+    inbox: Inbox,
+}
+
+impl ReplicaHandle {
+    pub(crate) const fn new(replica: Rc<RefCell<Replica>>, inbox: Inbox) -> Self {
+        Self { replica, inbox }
+    }
+
+    pub(crate) fn hello(&self, purpose: Purpose) -> PeerHello {
+        self.replica.borrow().hello(purpose)
+    }
+
+    pub(crate) fn answer_peer_hello(&self, hello: &PeerHello) -> Welcome {
+        // The next turn returns the actions that the greeting causes.
+        self.inbox.wake();
+        self.replica.borrow_mut().answer_peer_hello(hello)
+    }
+
+    pub(crate) fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
+        self.replica.borrow().answer_client_hello(hello)
+    }
+
+    pub(crate) fn access(&self, call: &Call) -> Access {
+        self.replica.borrow().access(call)
+    }
+
+    /// Calls `read` with the interface of a class, if the cluster has that class.
+    pub(crate) fn with_interface<T>(
+        &self,
+        class: &str,
+        read: impl FnOnce(&Interface) -> Option<T>,
+    ) -> Option<T> {
+        self.replica.borrow().interface_of(class).and_then(read)
+    }
+
+    pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+        self.replica.borrow().queue_lengths()
+    }
+
+    pub(crate) fn is_snapshot_failing(&self) -> bool {
+        self.replica.borrow().snapshot_failure().is_some()
+    }
+
+    pub(crate) fn revoked_at(&self, client_name: &str) -> Option<Timestamp> {
+        self.replica.borrow().revoked_at(client_name).map(timestamp)
+    }
+
+    pub(crate) fn session_secret(&self) -> Option<[u8; 32]> {
+        self.replica.borrow().session_secret()
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.replica.borrow().has_leader()
+    }
+
+    pub(crate) fn status_without_digest(&self) -> Status {
+        self.replica.borrow().status_without_digest()
+    }
+}

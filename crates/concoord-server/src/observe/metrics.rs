@@ -1,0 +1,254 @@
+//! The metrics of a replica. `docs/reference/metrics.md` lists them.
+//!
+//! The core reads no clock, so the server measures all durations: from an action of the core to the
+//! event that completes it, and from a call to its reply.
+
+mod exposition;
+mod histogram;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::rc::Rc;
+use std::time::Instant;
+
+use concoord_core::replica::{Action, Event, WorkerAction};
+use concoord_protocol::call::Call;
+use concoord_protocol::limits::CONNECTION_CALLS_MAX;
+use concoord_protocol::message::Status;
+use concoord_protocol::view::RemovalReason;
+use rustix::time::{ClockId, clock_gettime};
+
+use self::exposition::Exposition;
+use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
+use crate::date::is_recent;
+use crate::node::replica_handle::ReplicaHandle;
+
+/// Maximum number of methods with a histogram of their own. All further ones share one.
+const METHODS_MAX: usize = 100;
+
+/// The class and the method in the labels of that shared histogram.
+const OTHER: &str = "other";
+
+pub(crate) struct Metrics {
+    replica: ReplicaHandle,
+    /// The latencies of calls, by class and method.
+    calls: RefCell<BTreeMap<String, BTreeMap<String, Rc<Histogram>>>>,
+    turns: RefCell<TurnMetrics>,
+}
+
+#[derive(Default)]
+struct TurnMetrics {
+    duration: Histogram,
+    worker: Stopwatch,
+    disk: Stopwatch,
+    leader_changes: u64,
+    /// The last term that had a leader.
+    leader_term: u64,
+}
+
+/// The unanswered calls of one connection: sequence number, time of arrival, and histogram.
+#[derive(Default)]
+pub(crate) struct OpenCalls(RefCell<VecDeque<(u64, Instant, Rc<Histogram>)>>);
+
+impl Metrics {
+    pub(crate) fn new(replica: ReplicaHandle) -> Self {
+        Self { replica, calls: RefCell::default(), turns: RefCell::default() }
+    }
+
+    pub(crate) fn call_received(&self, call: &Call, open: &OpenCalls) {
+        let Some(histogram) = self.histogram_of(call) else { return };
+        let mut open = open.0.borrow_mut();
+        // A call that is sent twice gets only one reply, which leaves an entry behind. So drop the
+        // oldest entry when the list is full.
+        if open.len() == CONNECTION_CALLS_MAX {
+            open.pop_front();
+        }
+        open.push_back((call.sequence, Instant::now(), histogram));
+    }
+
+    /// Records the latency of a call that has ended or is parked.
+    pub(crate) fn call_answered(&self, sequence: u64, open: &OpenCalls) {
+        let mut open = open.0.borrow_mut();
+        let at = open.iter().position(|(open, ..)| *open == sequence);
+        if let Some((_, received, histogram)) = at.and_then(|at| open.remove(at)) {
+            histogram.record(received.elapsed());
+        }
+    }
+
+    /// Returns the histogram of the called method. Returns `None` for an unknown method, so that
+    /// clients can't invent labels.
+    fn histogram_of(&self, call: &Call) -> Option<Rc<Histogram>> {
+        self.replica.with_interface(&call.object.class, |interface| {
+            let mut calls = self.calls.borrow_mut();
+            if let Some(known) = calls.get(&interface.class).and_then(|it| it.get(&call.method)) {
+                return Some(Rc::clone(known));
+            }
+            interface.method(&call.method)?;
+            let is_full = calls.values().map(BTreeMap::len).sum::<usize>() >= METHODS_MAX;
+            let (class, method) =
+                if is_full { (OTHER, OTHER) } else { (&*interface.class, &*call.method) };
+            Some(Rc::clone(
+                calls.entry(class.into()).or_default().entry(method.into()).or_default(),
+            ))
+        })
+    }
+
+    /// Returns [`Status::latencies`]. It omits special methods such as `__str__`, which the console
+    /// calls by itself.
+    pub(crate) fn latencies(&self) -> Vec<(u64, u64)> {
+        let mut sums = BOUNDS_US.map(|bound| (bound, 0));
+        for (method, histogram) in self.calls.borrow().values().flatten() {
+            if !method.starts_with("__") {
+                for ((_, sum), count) in sums.iter_mut().zip(histogram.counts()) {
+                    *sum += count;
+                }
+            }
+        }
+        sums.into()
+    }
+
+    /// Stops the stopwatches of the disk writes and worker calls that these events complete.
+    pub(crate) fn record_events(&self, events: &[Event], now: Instant) {
+        let mut turns = self.turns.borrow_mut();
+        for event in events {
+            if let Event::Persisted(number) = event {
+                turns.disk.stop_up_to(*number, now);
+            } else if let Event::Done(steps, _) = event
+                && let Some(last) = steps.last()
+            {
+                turns.worker.stop_up_to(last.number(), now);
+            }
+        }
+    }
+
+    /// Records a turn that has just ended. `leader_term` is the term, if it has a leader.
+    pub(crate) fn record_turn(&self, start: Instant, actions: &[Action], leader_term: Option<u64>) {
+        let now = Instant::now();
+        let mut turns = self.turns.borrow_mut();
+        turns.duration.record(now - start);
+        for action in actions {
+            if let Action::Persist(persist) = action {
+                turns.disk.start(persist.number, now);
+            } else if let Action::Worker(WorkerAction::Apply { calls, .. }) = action
+                && let Some(last) = calls.last()
+            {
+                turns.worker.start(last.number, now);
+            }
+        }
+        if let Some(term) = leader_term.filter(|term| *term != turns.leader_term) {
+            turns.leader_term = term;
+            turns.leader_changes += 1;
+        }
+    }
+
+    /// Returns all metrics in the text format of Prometheus.
+    pub(crate) fn to_text(&self, status: &Status) -> String {
+        let mut to = Exposition::default();
+        add_status(status, &mut to);
+        let turns = self.turns.borrow();
+        let help = "Terms in which this replica has seen a leader.";
+        to.counter("concoord_leader_changes_total", help, turns.leader_changes);
+
+        let help = "1 if this replica's last attempt to save the hosted objects has failed.";
+        to.gauge("concoord_snapshot_failing", help, u8::from(self.replica.is_snapshot_failing()));
+
+        to.header("gauge", "concoord_queue_length", "Commands, entries or calls in a queue.");
+        for (queue, length) in self.replica.queue_lengths() {
+            to.sample("concoord_queue_length", &[("queue", queue)], length);
+        }
+
+        let name = "concoord_call_duration_seconds";
+        to.header("histogram", name, "Time from the arrival of a call until it ends or is parked.");
+        for (class, methods) in &*self.calls.borrow() {
+            for (method, histogram) in methods {
+                to.histogram(name, &[("class", class), ("method", method)], histogram);
+            }
+        }
+        for (name, help, histogram) in [
+            (
+                "concoord_turn_duration_seconds",
+                "Time to process a batch of events, including the calls of built-in objects.",
+                &turns.duration,
+            ),
+            (
+                "concoord_apply_duration_seconds",
+                "Time until the worker has run the calls of an entry.",
+                turns.worker.histogram(),
+            ),
+            (
+                "concoord_disk_write_duration_seconds",
+                "Time until a write to the log is persisted.",
+                turns.disk.histogram(),
+            ),
+        ] {
+            to.header("histogram", name, help);
+            to.histogram(name, &[], histogram);
+        }
+        add_process(&mut to);
+        to.into_text()
+    }
+}
+
+fn add_status(status: &Status, to: &mut Exposition) {
+    let replica = status.replica.id.to_string();
+    let labels =
+        [("version", env!("CARGO_PKG_VERSION")), ("class", &status.class), ("replica", &replica)];
+    to.header("gauge", "concoord_info", "The replica and what it runs.");
+    to.sample("concoord_info", &labels, 1);
+    if let Some(view) = &status.view {
+        to.gauge("concoord_members", "Members of the view.", view.members.len());
+        to.gauge("concoord_voters", "Members that count in quorums.", view.voters().count());
+        to.gauge("concoord_view_number", "Changes of the membership so far.", view.number);
+        let failed = view
+            .removed_unreplaced()
+            .filter(|it| is_recent(it.at_ms))
+            // Operators removed the others, or stopped them.
+            .filter(|it| !matches!(it.reason, RemovalReason::Left | RemovalReason::Dismissed))
+            .count();
+        let help = "Members that failed, were removed within the last day, and are not back.";
+        to.gauge("concoord_failed_members", help, failed);
+        let diverged = view
+            .removed
+            .iter()
+            .filter(|it| it.reason == RemovalReason::Diverged && is_recent(it.at_ms))
+            .count();
+        let help = "Replicas removed within the last day because they had diverged.";
+        to.gauge("concoord_diverged_removals", help, diverged);
+    }
+    let leads = status.leader == Some(status.replica.id);
+    to.gauge("concoord_leader", "1 if this replica leads.", u8::from(leads));
+    to.gauge(
+        "concoord_ready",
+        "1 if this replica serves calls, or, for a witness, if it votes.",
+        u8::from(status.ready),
+    );
+    let diverged = u8::from(!status.divergence.is_empty());
+    to.gauge("concoord_diverged", "1 if this replica has diverged.", diverged);
+    let help = "The last entry up to which all replicas returned the same results.";
+    to.gauge("concoord_verified_index", help, status.verified_index);
+    let witness = u8::from(status.replica.witness);
+    to.gauge("concoord_witness", "1 if this replica is a witness.", witness);
+    to.gauge("concoord_term", "The current term.", status.term);
+    to.gauge("concoord_committed_index", "The last entry that is committed.", status.committed);
+    to.gauge("concoord_applied_index", "The last entry that is applied.", status.applied);
+    to.gauge("concoord_sessions", "Open sessions of the cluster.", status.sessions);
+    to.gauge("concoord_connections", "Connections of clients to this replica.", status.connections);
+    to.counter(
+        "concoord_calls_total",
+        "Calls that the cluster has applied since it was created.",
+        status.calls,
+    );
+}
+
+fn add_process(to: &mut Exposition) {
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    let cpu_seconds = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
+    to.counter("process_cpu_seconds_total", "Processor time, user and system.", cpu_seconds);
+    if let Some(bytes) = concoord_os::resident_bytes() {
+        to.gauge("process_resident_memory_bytes", "Resident memory.", bytes);
+    }
+    if let Ok(files) = fs::read_dir(concoord_os::OPEN_FILES_FOLDER) {
+        to.gauge("process_open_fds", "Open file descriptors.", files.count());
+    }
+}
