@@ -12,7 +12,8 @@ use concoord_auth::{
 };
 use concoord_os::Destination;
 use concoord_protocol::address::Address;
-use concoord_protocol::message::{KeyChange, REVOKE, Request};
+use concoord_protocol::message::{KeyChange, Request};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::Member;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::net::own_address::local_address;
@@ -191,7 +192,7 @@ fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
     let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&cluster.bootstrap(), options)?;
     let positional = vec![name.into(), wall_ms().into()];
-    client.call(REVOKE, &Arguments { positional, keyword: Vec::new() })?;
+    client.call(Operation::Revoke.method(), &Arguments { positional, keyword: Vec::new() })?;
     say(format!("all existing tokens of client {name} are revoked"));
     note("Check the spelling of the name: the cluster keeps no list of tokens, so it can't.");
     Ok(())

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use concoord::{Client, Options as ClientOptions, Value};
 use concoord_gateway::json::to_json;
-use concoord_protocol::message::HELD;
+use concoord_protocol::operation::Operation;
 use concoord_server::date::in_words;
 use concoord_server::observe::escape;
 use serde_json::Value as Json;
@@ -103,7 +103,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let after = |last: Option<&Value>| {
         last.and_then(|last| field(last, "id")).cloned().into_iter().collect()
     };
-    let all = call_for_all(&client, HELD, after, timeout)?;
+    let all = call_for_all(&client, Operation::ListHeld.method(), after, timeout)?;
     let mut table_rows = vec![head(&["CLASS", "NAME"])];
     for object in &all {
         let class = field(object, "class").map_or_else(String::new, text);

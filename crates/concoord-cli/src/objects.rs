@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_gateway::json::to_json;
-use concoord_protocol::message::{DESCRIBE, LIST};
+use concoord_protocol::operation::Operation;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
@@ -106,7 +106,7 @@ pub(crate) fn call_for_all(
 
 fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
     let after = |last: Option<&Value>| vec![class.into(), last.cloned().unwrap_or(Value::None)];
-    let all = call_for_all(client, LIST, after, options.timeout)?;
+    let all = call_for_all(client, Operation::ListObjects.method(), after, options.timeout)?;
     let mut objects = Vec::new();
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     for object in &all {
@@ -120,7 +120,7 @@ fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> 
 }
 
 fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
-    let description = call(client, object, DESCRIBE, vec![], options.timeout)?;
+    let description = call(client, object, Operation::Describe.method(), vec![], options.timeout)?;
     // Holders and waiters get a table of their own.
     let parties = locks::rows(&description, &[]);
     let Value::Map(description) = description else { return Err(unexpected_answer()) };

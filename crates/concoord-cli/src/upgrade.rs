@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::code::Code;
-use concoord_protocol::message::{GET_CODE, UPGRADE};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use concoord_server::hosting::local_code;
@@ -121,7 +122,7 @@ fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
 
 /// Returns the code that the cluster runs. It must contain that class.
 fn cluster_code(client: &Client, class: &String) -> Result<Code, Failure> {
-    let code = Code::from_value(&client.call(GET_CODE, &Arguments::default())?);
+    let code = Code::from_value(&client.call(Operation::GetCode.method(), &Arguments::default())?);
     let code = code.ok_or_else(|| Failure::failed("the cluster's code can't be decoded"))?;
     let text = match code.classes().as_slice() {
         classes if classes.contains(class) => return Ok(code),
@@ -149,8 +150,8 @@ fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failur
     }
     let result = client.call_as(
         &CallOptions::default(),
-        UPGRADE,
-        &code.upgrade_arguments(timeout),
+        Operation::Upgrade.method(),
+        &UpgradeRequest::of(code.clone(), timeout).to_arguments(),
         timeout.saturating_add(ANSWER_TIMEOUT),
         &mut || interrupted.load(Ordering::Relaxed),
     );

@@ -10,8 +10,12 @@
 //! | `stored_value`, `order`, `repr` | values: stored, as keys, compared and printed as in Python |
 //! | `table`, `page` | dictionaries whose entries may belong to sessions, read page by page |
 
-use concoord_protocol::interface::Interface;
+use std::sync::LazyLock;
 
+use concoord_protocol::interface::Interface;
+use concoord_protocol::version::Version;
+
+use crate::classes::{Class, Classes};
 use crate::object::Object;
 
 pub mod atomicreference;
@@ -42,33 +46,38 @@ mod table;
 mod wait_queue;
 mod wait_timeout;
 
+/// Returns the built-in classes.
+#[must_use]
+pub fn classes() -> Classes {
+    Classes::empty()
+        .with_built_in(Version::V1, atomicreference::AtomicReference::default)
+        .with_built_in(Version::V1, barrier::Barrier::default)
+        .with_built_in(Version::V1, condition::Condition::default)
+        .with_built_in(Version::V1, countdownlatch::CountDownLatch::default)
+        .with_built_in(Version::V1, counter::Counter::atomic_long)
+        .with_built_in(Version::V1, counter::Counter::default)
+        .with_built_in(Version::V1, delayqueue::DelayQueue::default)
+        .with_built_in(Version::V1, doublebarrier::DoubleBarrier::default)
+        .with_built_in(Version::V1, election::Election::default)
+        .with_built_in(Version::V1, event::EventObject::default)
+        .with_built_in(Version::V1, lock::Lock::default)
+        .with_built_in(Version::V1, lock::Lock::reentrant)
+        .with_built_in(Version::V1, lockingqueue::LockingQueue::default)
+        .with_built_in(Version::V1, log::LogObject::default)
+        .with_built_in(Version::V1, map::Map::default)
+        .with_built_in(Version::V1, group_membership::MembershipObject::default)
+        .with_built_in(Version::V1, priorityqueue::PriorityQueue::default)
+        .with_built_in(Version::V1, queue::Queue::<queue::Fifo>::default)
+        .with_built_in(Version::V1, readwritelock::ReadWriteLock::default)
+        .with_built_in(Version::V1, semaphore::Semaphore::bounded)
+        .with_built_in(Version::V1, semaphore::Semaphore::default)
+}
+
 /// Creates a built-in object of this class; `None` if there is no such class.
 #[must_use]
 pub fn built_in(class: &str) -> Option<Box<dyn Object>> {
-    Some(match class {
-        atomicreference::CLASS => Box::new(atomicreference::AtomicReference::default()),
-        barrier::CLASS => Box::new(barrier::Barrier::default()),
-        condition::CLASS => Box::new(condition::Condition::default()),
-        countdownlatch::CLASS => Box::new(countdownlatch::CountDownLatch::default()),
-        counter::ATOMIC_LONG => Box::new(counter::Counter::atomic_long()),
-        counter::CLASS => Box::new(counter::Counter::default()),
-        delayqueue::CLASS => Box::new(delayqueue::DelayQueue::default()),
-        doublebarrier::CLASS => Box::new(doublebarrier::DoubleBarrier::default()),
-        election::CLASS => Box::new(election::Election::default()),
-        event::CLASS => Box::new(event::EventObject::default()),
-        lock::CLASS => Box::new(lock::Lock::default()),
-        lock::REENTRANT => Box::new(lock::Lock::reentrant()),
-        lockingqueue::CLASS => Box::new(lockingqueue::LockingQueue::default()),
-        log::CLASS => Box::new(log::LogObject::default()),
-        map::CLASS => Box::new(map::Map::default()),
-        group_membership::CLASS => Box::new(group_membership::MembershipObject::default()),
-        priorityqueue::CLASS => Box::new(priorityqueue::PriorityQueue::default()),
-        queue::CLASS => Box::new(queue::Queue::<queue::Fifo>::default()),
-        readwritelock::CLASS => Box::new(readwritelock::ReadWriteLock::default()),
-        semaphore::BOUNDED => Box::new(semaphore::Semaphore::bounded()),
-        semaphore::CLASS => Box::new(semaphore::Semaphore::default()),
-        _ => return None,
-    })
+    static CLASSES: LazyLock<Classes> = LazyLock::new(classes);
+    CLASSES.get(class).map(Class::create)
 }
 
 /// Returns the interface of a class of this module.

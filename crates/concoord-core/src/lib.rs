@@ -12,6 +12,7 @@
 //! seed.
 
 pub mod builtin;
+pub mod classes;
 pub mod error;
 pub mod format;
 mod machine;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, ObjectName, Value};
 use concoord_protocol::builtin;
-use concoord_protocol::interface::{CREATE, is_callable};
+use concoord_protocol::interface::is_callable;
+use concoord_protocol::operation::Operation;
 use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -40,7 +41,7 @@ impl HttpCall {
     ) -> Result<Self, Problem> {
         let interface = classes.find(class)?;
         let [name, args, guard] = parameters(head, ["name", "args", "guard"])?;
-        if !is_callable(method) && method != CREATE {
+        if !is_callable(method) && method != Operation::Create.method() {
             return Err(ProblemKind::NotFound.with(format!("{method:?} is not a public method")));
         }
         let (text, memory) = match (body, args) {

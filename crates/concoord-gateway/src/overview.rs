@@ -5,7 +5,7 @@ use std::time::Duration;
 use concoord::tokio::status_of;
 use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Status, Value};
 use concoord_protocol::builtin;
-use concoord_protocol::message::{DESCRIBE, HELD, LIST};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::{Member, Role};
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_local;
@@ -83,7 +83,13 @@ pub(crate) async fn list(
     let after = after.map_or(Value::None, |ObjectName { class, name }| {
         Value::List(vec![Value::Str(class), Value::Str(name)])
     });
-    let page = read(token_client, ObjectName::default(), LIST, vec!["".into(), after]).await?;
+    let page = read(
+        token_client,
+        ObjectName::default(),
+        Operation::ListObjects.method(),
+        vec!["".into(), after],
+    )
+    .await?;
     let mut objects = Vec::new();
     if let Value::List(pairs) = page {
         for pair in &pairs {
@@ -101,7 +107,9 @@ pub(crate) async fn list(
 /// the previous page.
 pub(crate) async fn held(token_client: &TokenClient, after: Option<u64>) -> Result<Json, Problem> {
     let after = after.map(Value::from).into_iter().collect();
-    Ok(to_json(&read(token_client, ObjectName::default(), HELD, after).await?))
+    Ok(to_json(
+        &read(token_client, ObjectName::default(), Operation::ListHeld.method(), after).await?,
+    ))
 }
 
 /// Describes an object, with its holders, its waiters and its state.
@@ -111,10 +119,11 @@ pub(crate) async fn describe(
     name: String,
 ) -> Result<Json, Problem> {
     let object = ObjectName { class: interface.class.clone(), name };
-    let mut description = match read(token_client, object.clone(), DESCRIBE, Vec::new()).await {
-        Err(error @ Error::Raised(_)) => return Err(ProblemKind::NotFound.with(error)),
-        description => to_json(&description?),
-    };
+    let mut description =
+        match read(token_client, object.clone(), Operation::Describe.method(), Vec::new()).await {
+            Err(error @ Error::Raised(_)) => return Err(ProblemKind::NotFound.with(error)),
+            description => to_json(&description?),
+        };
     // Prefer the length of a built-in collection: its `__str__` may list millions of items.
     let is_built_in = builtin::interface(&interface.class).is_some();
     let methods = if is_built_in { ["__len__", "__str__"] } else { ["__str__", "__repr__"] };

@@ -12,7 +12,7 @@ use concoord_auth::{TOKEN_BYTES_MAX, Token};
 use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::code::Code;
-use concoord_protocol::message::GET_INTERFACES;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 use hyper::http::request::Parts;
 use tokio::sync::Semaphore;
@@ -150,7 +150,10 @@ impl TokenClient {
 impl Classes {
     /// Reads the interfaces. Like any read, this renews the session of the client at the leader.
     pub(crate) async fn read(client: &Client) -> Result<Self, Problem> {
-        let code = client.call(GET_INTERFACES, &Arguments::default()).await.map_err(unavailable)?;
+        let code = client
+            .call(Operation::GetInterfaces.method(), &Arguments::default())
+            .await
+            .map_err(unavailable)?;
         let code = Code::from_value(&code)
             .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
         Ok(Self(code.interfaces.into()))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
-use concoord_protocol::message::WATCH;
+use concoord_protocol::operation::Operation;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -95,7 +95,10 @@ impl HttpWatch {
 
     async fn call(&self, argument: Value) -> Result<Value, Error> {
         let arguments = Arguments { positional: vec![argument], keyword: Vec::new() };
-        self.token_client.client.call_as(&self.options, WATCH, &arguments, self.timeout).await
+        self.token_client
+            .client
+            .call_as(&self.options, Operation::Watch.method(), &arguments, self.timeout)
+            .await
     }
 }
 
@@ -106,6 +109,8 @@ impl Drop for HttpWatch {
         let options = CallOptions { runs_if_abandoned: true, ..self.options.clone() };
         let arguments = Arguments { positional: vec![Value::Bool(false)], keyword: Vec::new() };
         let timeout = self.timeout;
-        tokio::spawn(async move { client.call_as(&options, WATCH, &arguments, timeout).await });
+        tokio::spawn(async move {
+            client.call_as(&options, Operation::Watch.method(), &arguments, timeout).await
+        });
     }
 }

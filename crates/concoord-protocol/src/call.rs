@@ -286,7 +286,7 @@ pub enum Refusal {
     )]
     SessionQuota(String),
     /// An earlier call had the same [`IdempotencyKey`]. As the reply to
-    /// [`GET_OUTCOME`](crate::message::GET_OUTCOME): that call has not ended.
+    /// [`Operation::GetOutcome`](crate::operation::Operation::GetOutcome): that call has not ended.
     #[error("the first call with this idempotency key is still in progress: repeat the request")]
     Repeated,
     /// An earlier call had the same key, and another object, method or arguments.

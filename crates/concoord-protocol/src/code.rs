@@ -13,7 +13,7 @@ use crate::address::Address;
 use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
 use crate::interface::Interface;
-use crate::value::{Arguments, Value};
+use crate::value::Value;
 
 /// Source files by their relative paths, such as `shop/rules.py`. Their total size is at most
 /// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).
@@ -48,14 +48,6 @@ impl Code {
     pub fn from_value(value: &Value) -> Option<Self> {
         let Value::Bytes(bytes) = value else { return None };
         postcard::from_bytes(bytes).ok()
-    }
-
-    /// Returns the arguments of a call of [`UPGRADE`](crate::message::UPGRADE) that installs this
-    /// code. The upgrade is aborted if it takes longer than `timeout`.
-    #[must_use]
-    pub fn upgrade_arguments(&self, timeout: Duration) -> Arguments {
-        let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
-        Arguments { positional: vec![self.to_value(), Value::Int(timeout_ms)], keyword: Vec::new() }
     }
 
     /// Whether all read-only methods of `old` are read-only here, too.

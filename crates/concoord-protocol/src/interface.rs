@@ -154,11 +154,6 @@ impl Method {
 /// The method that initializes an existing object again.
 pub const INIT: &str = "__concoordinit__";
 
-/// The method that creates an object with the arguments of [`INIT`]. If the object exists, it
-/// returns False and changes nothing, or raises `LimitError` if the object has another
-/// limit.
-pub const CREATE: &str = "__concoordcreate__";
-
 /// The method that puts an item back into a queue. Clients call it to undo a `get` whose caller has
 /// stopped waiting. Proxies do not have it.
 pub const PUT_BACK: &str = "__concoordputback__";

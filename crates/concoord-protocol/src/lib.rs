@@ -6,12 +6,14 @@
 pub mod address;
 pub mod builtin;
 pub mod call;
+pub mod classes;
 pub mod code;
 pub mod error;
 pub mod fingerprint;
 pub mod interface;
 pub mod limits;
 pub mod message;
+pub mod operation;
 pub mod value;
 pub mod version;
 pub mod view;

@@ -17,11 +17,11 @@ use bytes::{Bytes, BytesMut};
 use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
-use concoord_protocol::interface::CREATE;
 use concoord_protocol::message::{
     CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, STEPS, StepProgress, ToWorker, WAKE,
     Written, read_message, take_frame, write_frame,
 };
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
@@ -402,7 +402,8 @@ impl<'py> Service<'py> {
     }
 
     fn apply_call(&self, call: HostedCall) -> PyResult<StepProgress> {
-        let host_method = if call.method == CREATE { "create" } else { "methods_of" };
+        let host_method =
+            if call.method == Operation::Create.method() { "create" } else { "methods_of" };
         let outcome = match self.methods(host_method, &call.object) {
             Ok(methods) => match methods.get_item(&call.method)? {
                 Some(method) => self.run_call(&method, &call.arguments)?,

@@ -21,7 +21,7 @@ use bytes::BytesMut;
 use concoord_auth::{Channel, Credentials};
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
-use concoord_protocol::message::GET_OUTCOME;
+use concoord_protocol::operation::Operation;
 
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;
@@ -183,7 +183,11 @@ impl Client {
         let idempotency_key = Some(IdempotencyKey::new(key));
         let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
         let mut outcome = self.send(NewCall { idempotency_key, ..new_call }, timeout).await;
-        let read = NewCall { idempotency_key, method: GET_OUTCOME.into(), ..NewCall::default() };
+        let read = NewCall {
+            idempotency_key,
+            method: Operation::GetOutcome.method().into(),
+            ..NewCall::default()
+        };
         while outcome == REPEATED && start.elapsed() < timeout {
             outcome = self.send(read.clone(), timeout).await;
             if outcome == REPEATED {

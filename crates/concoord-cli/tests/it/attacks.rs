@@ -17,9 +17,10 @@ use concoord_protocol::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal,
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
 use concoord_protocol::message::{
-    AdminRequest, AdminResponse, Answer, ClientHello, GET_CODE, Hello, KeyChange, MemberSelector,
-    PREAMBLE, PeerHello, Purpose, REVOKE, Request, UPGRADE, Welcome, write_frame,
+    AdminRequest, AdminResponse, Answer, ClientHello, Hello, KeyChange, MemberSelector, PREAMBLE,
+    PeerHello, Purpose, Request, Welcome, write_frame,
 };
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::{ClusterId, Member, ReplicaId, View};
 use concoord_test::until;
 use socket2::{Domain, Socket, Type};
@@ -216,9 +217,9 @@ fn leader_and_follower_allow_only_the_calls_that_the_token_names() {
         ("call *", "", "", "__concoordinit__", false),
         ("call *", "", "hits", "__concoordremove__", false),
         ("admin hits", "", "hits", "__concoordinit__", true),
-        ("admin *", "", "", REVOKE, false),
-        ("admin *", "", "", GET_CODE, false),
-        ("admin *", "", "", UPGRADE, false),
+        ("admin *", "", "", Operation::Revoke.method(), false),
+        ("admin *", "", "", Operation::GetCode.method(), false),
+        ("admin *", "", "", Operation::Upgrade.method(), false),
     ] {
         for replica in [&leader, &follower] {
             let found = is_allowed(replica.address, rights, call(class, name, method));

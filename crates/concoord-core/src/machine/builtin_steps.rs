@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::limits::RESULT_BYTES_MAX;
-use concoord_protocol::message::GET_OUTCOME;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{
     Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError,
 };
@@ -382,7 +382,7 @@ impl Machine {
         if !self.state.sessions.contains(call.session) {
             return Some(Outcome::Refused(Refusal::SessionExpired));
         }
-        if call.method == GET_OUTCOME {
+        if call.method == Operation::GetOutcome.method() {
             return Some(self.keyed_outcome(call));
         }
         let place = match self.place(call) {

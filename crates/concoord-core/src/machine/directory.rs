@@ -6,11 +6,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use concoord_protocol::call::{Access, Call, CallId, Caller, ObjectName, Outcome, Refusal};
 use concoord_protocol::code::Code;
-use concoord_protocol::interface::{CREATE, INIT, Interface};
+use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::limits::OBJECTS_MAX;
-use concoord_protocol::message::{
-    DESCRIBE, GET_CODE, GET_INTERFACES, GET_OUTCOME, HELD, LIST, REMOVE, REVOKE, UPGRADE, WATCH,
-};
+use concoord_protocol::message::REMOVE;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{
     Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
@@ -77,6 +76,16 @@ impl Directory {
     }
 }
 
+const WATCH: &str = Operation::Watch.method();
+const DESCRIBE: &str = Operation::Describe.method();
+const LIST: &str = Operation::ListObjects.method();
+const HELD: &str = Operation::ListHeld.method();
+const REVOKE: &str = Operation::Revoke.method();
+const GET_CODE: &str = Operation::GetCode.method();
+const GET_INTERFACES: &str = Operation::GetInterfaces.method();
+const GET_OUTCOME: &str = Operation::GetOutcome.method();
+const UPGRADE: &str = Operation::Upgrade.method();
+const CREATE: &str = Operation::Create.method();
 /// Maximum names in one reply.
 const LISTED_MAX: usize = 1000;
 
@@ -223,7 +232,7 @@ impl Machine {
         }
     }
 
-    /// Records a revocation; see [`REVOKE`].
+    /// Records a revocation; see [`Operation::Revoke`].
     fn revoke(&mut self, arguments: &Arguments) -> Result<Value, Exception> {
         let [Value::Str(name), Value::Int(operator_ms @ 0..)] = arguments.positional.as_slice()
         else {

@@ -10,7 +10,7 @@
 //! 1. The first call with a key runs. The table records the key, and later the outcome.
 //! 2. A later call with that key does not run. It gets [`Refusal::Repeated`].
 //! 3. Its client reads the outcome of the first call, with
-//!    [`GET_OUTCOME`](concoord_protocol::message::GET_OUTCOME).
+//!    [`Operation::GetOutcome`](concoord_protocol::operation::Operation::GetOutcome).
 //! 4. The table deletes the key after [`IDEMPOTENCY_KEY_LIFETIME`] of log time.
 //!
 //! # Invariants

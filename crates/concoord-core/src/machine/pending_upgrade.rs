@@ -47,7 +47,7 @@ impl Machine {
         self.state.upgrade.as_ref()
     }
 
-    /// Applies a call of [`UPGRADE`](concoord_protocol::message::UPGRADE).
+    /// Applies a call of [`Operation::Upgrade`](concoord_protocol::operation::Operation::Upgrade).
     pub(super) fn begin_upgrade(&mut self, call: &Call, emit: &mut impl FnMut(Effect)) {
         let (code, timeout) = match self.check_upgrade(call) {
             Ok(request) => request,

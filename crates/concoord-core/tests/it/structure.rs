@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[&str] = &[
     "error",
     "object",
+    "classes",
     "builtin",
     "format::entry",
     "format::durable",

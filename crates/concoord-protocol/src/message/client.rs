@@ -11,40 +11,6 @@ use crate::interface::Interface;
 use crate::message::{SnapshotHeader, SnapshotMetadata};
 use crate::view::{Member, ReplicaId, View};
 
-/// The method that starts a watch, or returns the changes after a step. Without such changes, the
-/// call is parked until the object changes. It then returns an empty list, and the client asks
-/// again.
-pub const WATCH: &str = "__concoordwatch__";
-
-/// The read-only method that describes an object, with its holders and waiters.
-pub const DESCRIBE: &str = "__concoorddescribe__";
-
-/// The read-only method that lists the names of objects.
-pub const LIST: &str = "__concoordobjects__";
-
-/// The read-only method that lists the objects with holders or waiters.
-pub const HELD: &str = "__concoordheld__";
-
-/// The method that revokes all existing tokens of a client. Its arguments are the client's name, and
-/// the operator's time in milliseconds since 1970.
-pub const REVOKE: &str = "__concoordrevoke__";
-
-/// The read-only method that returns the cluster's [`Code`](crate::code::Code::to_value).
-pub const GET_CODE: &str = "__concoordcode__";
-
-/// The read-only method that returns a [`Code`](crate::code::Code::to_value) with only the
-/// interfaces of the hosted classes.
-pub const GET_INTERFACES: &str = "__concoordinterfaces__";
-
-/// The read-only method whose outcome is that of the first call with the same
-/// [key](Call::idempotency_key). It must not enter the log, so [`Call::received`] must be empty.
-pub const GET_OUTCOME: &str = "__concoordoutcome__";
-
-/// The method that replaces the cluster's code, with [these
-/// arguments](crate::code::Code::upgrade_arguments). It returns when the upgrade is committed.
-/// Otherwise it raises `RuntimeError` with the text of an [`UpgradeError`](crate::code::UpgradeError).
-pub const UPGRADE: &str = "__concoordupgrade__";
-
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {

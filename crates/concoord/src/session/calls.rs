@@ -39,11 +39,11 @@ use bytes::{Bytes, BytesMut};
 use concoord_protocol::call::{
     Call, CallId, Guard, IdempotencyKey, ObjectName, Outcome, Refusal, SessionId,
 };
-use concoord_protocol::interface::CREATE;
 use concoord_protocol::limits::{
     CONNECTION_BYTES_MAX, RECEIVED_MAX, SESSION_CALLS_MAX, SESSION_IDLE_REPLY_BYTES,
 };
-use concoord_protocol::message::{GET_OUTCOME, Request, write_frame};
+use concoord_protocol::message::{Request, write_frame};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 
 use super::Ticket;
@@ -336,7 +336,7 @@ impl Calls {
 
         // `acked` covers only earlier calls, so this call is the upper bound.
         let acked = self.sent.first_key_value().map_or(number, |(first, _)| *first);
-        let received = if new_call.method == GET_OUTCOME {
+        let received = if Operation::of(&new_call.method).is_some_and(Operation::must_bypass_log) {
             Vec::new()
         } else {
             self.take_unacknowledged(acked)
@@ -346,7 +346,7 @@ impl Calls {
             runs_if_abandoned: new_call.runs_if_abandoned,
             first_sent_at: Duration::ZERO,
             release_on_cancel,
-            creation: new_call.creation.filter(|_| new_call.method == CREATE),
+            creation: new_call.creation.filter(|_| new_call.method == Operation::Create.method()),
             request: Request::Call(Call {
                 session: id,
                 sequence: number,

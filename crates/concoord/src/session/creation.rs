@@ -9,11 +9,11 @@
 //! # The steps
 //!
 //! 1. A proxy that was made with arguments passes a [`Creation`] to the session with each call.
-//! 2. Before the first such call in each cluster, the session sends a [`CREATE`] call with the
+//! 2. Before the first such call in each cluster, the session sends a [`Operation::Create`] call with the
 //!    arguments. If the object exists, this changes nothing. A cluster that starts again without
 //!    its old data has a new id.
 //! 3. The first call waits for the reply. If the reply is an error, such as a `LimitError`, the
-//!    first call fails with it, and the next call sends [`CREATE`] again.
+//!    first call fails with it, and the next call sends [`Operation::Create`] again.
 //!
 //! The same proxy and its copies do not repeat this in later sessions of that cluster: an object
 //! that was created with arguments stays until an operator removes it. It may have another limit by
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use concoord_protocol::interface::CREATE;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 
 use super::NewCall;
@@ -55,7 +55,7 @@ impl Creation {
     /// # Errors
     /// [`Error::Encode`], [`Error::TooLarge`].
     pub fn new(arguments: &Arguments) -> Result<Self, Error> {
-        let arguments = reply::encode(CREATE, arguments, None)?;
+        let arguments = reply::encode(Operation::Create.method(), arguments, None)?;
         Ok(Self(Arc::new(State { arguments, created_in: AtomicU64::new(0) })))
     }
 
@@ -81,17 +81,17 @@ impl Creation {
     /// Whether the session must create the object before it sends this call.
     pub(super) fn precedes(&self, new_call: &NewCall, cluster: Option<ClusterId>) -> bool {
         let created_in = self.0.created_in.load(Ordering::Relaxed);
-        new_call.method != CREATE && cluster != Some(ClusterId(created_in))
+        new_call.method != Operation::Create.method() && cluster != Some(ClusterId(created_in))
     }
 
-    /// Returns the [`CREATE`] call for the object of `call`.
+    /// Returns the [`Operation::Create`] call for the object of `call`.
     pub(super) fn create_call(&self, call: &NewCall) -> NewCall {
         NewCall {
             object: call.object.clone(),
             thread: call.thread,
             creation: Some(self.clone()),
             runs_if_abandoned: true,
-            method: CREATE.into(),
+            method: Operation::Create.method().into(),
             arguments: self.0.arguments.clone(),
             ..NewCall::default()
         }

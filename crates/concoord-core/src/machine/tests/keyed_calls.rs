@@ -31,7 +31,7 @@ impl Harness {
     }
 
     fn outcome(&self, session: u64, key: &str) -> Outcome {
-        self.machine.read(&keyed(session, 99, key, GET_OUTCOME)).unwrap()
+        self.machine.read(&keyed(session, 99, key, Operation::GetOutcome.method())).unwrap()
     }
 }
 
@@ -83,7 +83,10 @@ fn replicas_with_a_fast_and_a_slow_worker_stay_equal() {
         harness.apply(Command::Expire(SessionId(1)));
         let lost = StepProgress::Ended(harness.hosted()[0].number, returned(0));
         assert_eq!(harness.reply_to(keyed(2, 1, "a", "work")), REPEATED);
-        assert!(matches!(harness.reply_to(keyed(2, 2, "a", GET_OUTCOME)), Outcome::Raised(_)));
+        assert!(matches!(
+            harness.reply_to(keyed(2, 2, "a", Operation::GetOutcome.method())),
+            Outcome::Raised(_)
+        ));
         assert_eq!(harness.outcome(2, "a"), if is_fast { returned(7) } else { REPEATED });
         harness.done(ended);
         harness.done(lost);

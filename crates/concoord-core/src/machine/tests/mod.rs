@@ -8,11 +8,12 @@ mod spellings;
 use std::time::Duration;
 
 use concoord_protocol::call::{Guard, Origin};
+use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::Method;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::limits::OBJECTS_MAX;
-use concoord_protocol::message::{GET_OUTCOME, UPGRADE};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::view::{Cause, ClusterId, ForkPoint, Member};
 
@@ -700,7 +701,7 @@ fn revocation_has_the_latest_time_of_leader_operator_and_earlier_revocations() {
             1,
             sequence,
             &ObjectName::default(),
-            concoord_protocol::message::REVOKE,
+            Operation::Revoke.method(),
             arguments,
         );
         assert_eq!(harness.machine.state.revocations["web"], expected);
@@ -729,7 +730,7 @@ fn read_in_the_log_does_not_create_a_watched_object() {
         ..Call::default()
     };
     harness.apply(Command::Call(Call { session: SessionId(1), sequence: 2, ..read }));
-    harness.call_with(2, 1, &object, concoord_protocol::interface::CREATE, vec![Value::Int(5)]);
+    harness.call_with(2, 1, &object, Operation::Create.method(), vec![Value::Int(5)]);
     harness.call(2, 2, &object, "getvalue");
     assert_eq!(harness.replies(), [(2, 2, Outcome::Returned(Value::Int(5).encode().unwrap()))]);
 }
@@ -739,8 +740,8 @@ impl Harness {
     fn begin_upgrade(&mut self) {
         let fingerprint = Fingerprint::new([("a.py".into(), "new".into())].into()).unwrap();
         let code = Code { fingerprint, ..Code::clone(self.machine.code()) };
-        let arguments = code.upgrade_arguments(Duration::MAX).positional;
-        self.call_with(2, 1, &ObjectName::default(), UPGRADE, arguments);
+        let arguments = UpgradeRequest::of(code, Duration::MAX).to_arguments().positional;
+        self.call_with(2, 1, &ObjectName::default(), Operation::Upgrade.method(), arguments);
     }
 }
 

@@ -6,7 +6,9 @@ use concoord_core::builtin::lock;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::call::{Call, ConnectionId, ObjectName, Origin, Outcome, SessionId};
-use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request, UPGRADE};
+use concoord_protocol::classes::UpgradeRequest;
+use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 
 use super::cluster::Cluster;
@@ -111,8 +113,10 @@ impl Cluster {
             Arguments { positional: vec![], keyword: arguments.iter().map(value).collect() };
         let (method, arguments) = match (method, &arguments.keyword[..]) {
             // The version is the number of the replica on which the migration fails.
-            ("upgrade", [(_, Value::Int(fails_on))]) => (UPGRADE, upgrade(*fails_on)),
-            ("upgrade", _) => (UPGRADE, upgrade(0)),
+            ("upgrade", [(_, Value::Int(fails_on))]) => {
+                (Operation::Upgrade.method(), upgrade(*fails_on))
+            }
+            ("upgrade", _) => (Operation::Upgrade.method(), upgrade(0)),
             _ => (method, arguments),
         };
         let (object, method) = match method.split_once('.') {
@@ -228,5 +232,5 @@ impl Cluster {
 }
 
 fn upgrade(version: i64) -> Arguments {
-    code(&COUNTER, version).upgrade_arguments(std::time::Duration::from_secs(20))
+    UpgradeRequest::of(code(&COUNTER, version), std::time::Duration::from_secs(20)).to_arguments()
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_core::replica::Event;
 use concoord_protocol::call::{Call, ConnectionId, Outcome, Refusal, SessionId};
-use concoord_protocol::message::{Answer, ClientHello, Request, UPGRADE, Welcome};
+use concoord_protocol::classes::UpgradeRequest;
+use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
+use concoord_protocol::operation;
 use concoord_protocol::value::{Arguments, Value};
 
 use super::{SimEvent, Time, World};
@@ -126,7 +128,13 @@ impl World {
                 let mut code = code(&LIST, version);
                 // In some versions `length` uses the log.
                 code.interfaces[0].methods[1].read_only = version % 8 != 0;
-                (UPGRADE, code.upgrade_arguments(Duration::from_secs(2)).encode().unwrap())
+                (
+                    operation::Operation::Upgrade.method(),
+                    UpgradeRequest::of(code, Duration::from_secs(2))
+                        .to_arguments()
+                        .encode()
+                        .unwrap(),
+                )
             }
             Kind::Append(item) => {
                 let mut positional = vec![Value::Int(item)];

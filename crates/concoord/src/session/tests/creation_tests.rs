@@ -1,6 +1,6 @@
 //! Tests of objects that are created with arguments.
 
-use concoord_protocol::interface::CREATE;
+use concoord_protocol::operation::Operation;
 
 use super::*;
 use crate::{Arguments, Value};
@@ -36,7 +36,7 @@ fn object_is_created_once_in_each_cluster() {
     for _ in 0..2 {
         harness.call_created(&creation);
     }
-    assert_eq!(harness.received_methods(), [(2, CREATE.into())]);
+    assert_eq!(harness.received_methods(), [(2, Operation::Create.method().into())]);
     harness.send(&returned(2));
     assert_eq!(harness.received_methods(), [(3, "acquire".into()), (4, "acquire".into())]);
     for sequence in 3..5 {
@@ -59,7 +59,7 @@ fn object_is_created_once_in_each_cluster() {
     harness.send(&welcome(ClusterId(CLUSTER.0 + 1), 1, 1, &[1]));
     harness.received();
     harness.send(&Answer::Opened(SESSION));
-    assert_eq!(harness.received_methods(), [(1, CREATE.into())]);
+    assert_eq!(harness.received_methods(), [(1, Operation::Create.method().into())]);
     harness.send(&returned(1));
     assert_eq!(harness.received_methods(), [(2, "acquire".into())]);
 }
@@ -70,7 +70,7 @@ fn call_fails_if_its_object_cannot_be_created() {
     let creation = three();
     for sequence in 2..4 {
         let ticket = harness.call_created(&creation);
-        assert_eq!(harness.received_methods(), [(sequence, CREATE.into())]);
+        assert_eq!(harness.received_methods(), [(sequence, Operation::Create.method().into())]);
         let outcome = Outcome::Raised(Bytes::new());
         harness.send(&Answer::Reply { sequence, outcome: outcome.clone() });
         assert_eq!(harness.results(), [(ticket, Ok(Reply::Outcome(outcome, None)))]);
@@ -82,10 +82,10 @@ fn call_fails_if_its_object_cannot_be_created() {
 fn object_is_created_again_after_a_reconnect_that_lost_the_reply() {
     let mut harness = Harness::open(&[1]);
     harness.call_created(&three());
-    assert_eq!(harness.received_methods(), [(2, CREATE.into())]);
+    assert_eq!(harness.received_methods(), [(2, Operation::Create.method().into())]);
     harness.disconnect();
     harness.serve(1, &[1]);
-    assert_eq!(harness.received_methods(), [(2, CREATE.into())]);
+    assert_eq!(harness.received_methods(), [(2, Operation::Create.method().into())]);
     harness.send(&returned(2));
     assert_eq!(harness.received_methods(), [(3, "acquire".into())]);
 }

@@ -1,0 +1,131 @@
+//! The classes of a cluster, and requests to change them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::code::Code;
+use crate::interface::Interface;
+use crate::value::{Arguments, Value};
+
+/// Where the code of a class comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClassKind {
+    /// Every replica has it.
+    BuiltIn,
+    /// The Rust program that contains the replica has registered it.
+    Embedded,
+    /// It is a Python class, whose source the cluster stores.
+    Hosted,
+}
+
+/// The result of [`Operation::ListClasses`](crate::operation::Operation::ListClasses).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassList {
+    /// The classes of the cluster: hosted, embedded, then built-in ones.
+    pub classes: Vec<ClassSummary>,
+    /// The class of calls that name none; empty if it was removed.
+    pub default_class: String,
+    /// The embedded classes in the program of the answering replica that the cluster lacks, or has
+    /// with another interface. [`ClassChanges::embedded`] takes them.
+    pub registered: Vec<Interface>,
+}
+
+/// A class of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassSummary {
+    /// The dotted name.
+    pub name: String,
+    /// Where its code comes from.
+    pub kind: ClassKind,
+    /// The number of its objects.
+    pub objects: u64,
+    /// The names that it had before. They are still valid.
+    pub former_names: Vec<String>,
+}
+
+impl ClassList {
+    /// Encodes the list as a result.
+    #[must_use]
+    pub fn to_value(&self) -> Value {
+        to_value(self)
+    }
+
+    /// Decodes the result of [`ClassList::to_value`]; `None` for any other value.
+    #[must_use]
+    pub fn from_value(value: &Value) -> Option<Self> {
+        from_value(value)
+    }
+}
+
+/// What an upgrade does to the classes, besides replacing the code. A hosted class is added by
+/// being in the new code.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassChanges {
+    /// Embedded classes to add, or to give this interface.
+    pub embedded: Vec<Interface>,
+    /// The new name for each of these hosted classes. The new code has the class under that name.
+    pub renamed: BTreeMap<String, String>,
+    /// Classes to remove, and former names to give up.
+    pub removed: BTreeSet<String>,
+    /// Whether the objects of removed classes are deleted. If not, they must have none.
+    pub deletes_objects: bool,
+}
+
+/// The arguments of [`Operation::Upgrade`](crate::operation::Operation::Upgrade).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeRequest {
+    /// All hosted classes after the upgrade. Empty code stops the workers, which is possible only
+    /// after an earlier upgrade has removed the last hosted class.
+    pub code: Code,
+    /// The upgrade is aborted if it takes longer.
+    pub timeout: Duration,
+    /// The changes of the classes. They need version 2.
+    pub changes: ClassChanges,
+}
+
+impl UpgradeRequest {
+    /// Creates a request that only replaces the code.
+    #[must_use]
+    pub fn of(code: Code, timeout: Duration) -> Self {
+        Self { code, timeout, changes: ClassChanges::default() }
+    }
+
+    /// Encodes the request. Without changes, a cluster of version 1 understands it.
+    #[must_use]
+    pub fn to_arguments(&self) -> Arguments {
+        let timeout_ms = i64::try_from(self.timeout.as_millis()).unwrap_or(i64::MAX);
+        let mut positional = vec![self.code.to_value(), Value::Int(timeout_ms)];
+        if self.changes != ClassChanges::default() {
+            positional.push(to_value(&self.changes));
+        }
+        Arguments { positional, keyword: Vec::new() }
+    }
+
+    /// Decodes the result of [`UpgradeRequest::to_arguments`]; `None` for other arguments.
+    #[must_use]
+    pub fn from_arguments(arguments: &Arguments) -> Option<Self> {
+        let [code, Value::Int(timeout_ms @ 0..), rest @ ..] = arguments.positional.as_slice()
+        else {
+            return None;
+        };
+        let changes = match rest {
+            [] => ClassChanges::default(),
+            [changes] => from_value(changes).filter(|it| *it != ClassChanges::default())?,
+            _ => return None,
+        };
+        let timeout = Duration::from_millis(timeout_ms.unsigned_abs());
+        Some(Self { code: Code::from_value(code)?, timeout, changes })
+    }
+}
+
+fn to_value(message: &impl Serialize) -> Value {
+    Value::Bytes(postcard::to_stdvec(message).expect("encoding into memory can't fail"))
+}
+
+fn from_value<T: DeserializeOwned>(value: &Value) -> Option<T> {
+    let Value::Bytes(bytes) = value else { return None };
+    postcard::from_bytes(bytes).ok()
+}

@@ -1,0 +1,116 @@
+//! What a call may ask for besides a method of its class.
+
+use crate::call::Access;
+
+/// An operation that every object supports, or that concerns the whole cluster.
+///
+/// It travels as a call, so it takes effect once and in order, like a method. In messages and in the
+/// log it has a [reserved method name](Operation::method).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Creates the object with the arguments of [`INIT`](crate::interface::INIT). If the object
+    /// exists, this returns False and changes nothing, or raises `LimitError` if the object has
+    /// another limit.
+    Create,
+    /// Deletes the object. Its parked calls raise `ObjectRemovedError`.
+    Remove,
+    /// Starts a watch, or returns the changes after a step. Without such changes, the call is parked
+    /// until the object changes. It then returns an empty list, and the client asks again.
+    Watch,
+    /// Describes the object, with its holders and waiters.
+    Describe,
+    /// Lists the names of objects.
+    ListObjects,
+    /// Lists the objects that have holders or waiters.
+    ListHeld,
+    /// Returns a [`ClassList`](crate::classes::ClassList). A cluster of version 1 may refuse it.
+    ListClasses,
+    /// Returns the cluster's [`Code`](crate::code::Code::to_value).
+    GetCode,
+    /// Returns a [`Code`](crate::code::Code::to_value) with only interfaces: those of the hosted
+    /// classes, then those of the embedded ones.
+    GetInterfaces,
+    /// Returns the outcome of the first call with the same
+    /// [key](crate::call::Call::idempotency_key).
+    GetOutcome,
+    /// Revokes all existing tokens of a client. The arguments are the client's name, and the
+    /// operator's time in milliseconds since 1970.
+    Revoke,
+    /// Replaces the cluster's code and changes its classes, with [these
+    /// arguments](crate::classes::UpgradeRequest::to_arguments). It returns when the upgrade is
+    /// committed. Otherwise it raises `RuntimeError` with the text of an
+    /// [`UpgradeError`](crate::code::UpgradeError).
+    Upgrade,
+}
+
+impl Operation {
+    const ALL: [Self; 12] = [
+        Self::Create,
+        Self::Remove,
+        Self::Watch,
+        Self::Describe,
+        Self::ListObjects,
+        Self::ListHeld,
+        Self::ListClasses,
+        Self::GetCode,
+        Self::GetInterfaces,
+        Self::GetOutcome,
+        Self::Revoke,
+        Self::Upgrade,
+    ];
+
+    /// Returns the operation with this method name; `None` for a method of a class.
+    #[must_use]
+    pub fn of(method: &str) -> Option<Self> {
+        if !method.starts_with("__") {
+            return None;
+        }
+        Self::ALL.into_iter().find(|operation| operation.method() == method)
+    }
+
+    /// Returns the name for [`Call::method`](crate::call::Call::method).
+    #[must_use]
+    pub const fn method(self) -> &'static str {
+        match self {
+            Self::Create => "__concoordcreate__",
+            Self::Remove => "__concoordremove__",
+            Self::Watch => "__concoordwatch__",
+            Self::Describe => "__concoorddescribe__",
+            Self::ListObjects => "__concoordobjects__",
+            Self::ListHeld => "__concoordheld__",
+            Self::ListClasses => "__concoordclasses__",
+            Self::GetCode => "__concoordcode__",
+            Self::GetInterfaces => "__concoordinterfaces__",
+            Self::GetOutcome => "__concoordoutcome__",
+            Self::Revoke => "__concoordrevoke__",
+            Self::Upgrade => "__concoordupgrade__",
+        }
+    }
+
+    /// Returns whether the operation changes nothing, and so needs no log entry.
+    #[must_use]
+    pub const fn is_read_only(self) -> bool {
+        !matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Revoke | Self::Upgrade)
+    }
+
+    /// Returns whether replicas may answer differently at the same index. Such a read must not
+    /// enter the log, so its [`Call::received`](crate::call::Call::received) must be empty.
+    #[must_use]
+    pub const fn must_bypass_log(self) -> bool {
+        matches!(self, Self::GetOutcome | Self::ListClasses)
+    }
+
+    /// Returns the kind of access that the operation needs.
+    #[must_use]
+    pub const fn access(self) -> Access {
+        match self {
+            Self::GetInterfaces | Self::GetOutcome => Access::Public,
+            Self::Watch | Self::Describe => Access::Read,
+            Self::Create => Access::Write,
+            Self::Remove => Access::Reset,
+            Self::ListObjects | Self::ListHeld | Self::ListClasses => Access::List,
+            Self::Revoke => Access::Revoke,
+            Self::GetCode | Self::Upgrade => Access::Code,
+        }
+    }
+}
