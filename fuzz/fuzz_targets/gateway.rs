@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use concoord_protocol::value::Value;
-use concoord_gateway::{GatewayConfig, json, serve_stream};
+use concoord_gateway::{GatewayConfig, serve_stream};
+use concoord_json as json;
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};
 

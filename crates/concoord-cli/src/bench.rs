@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord::{Arguments, Options as ClientOptions};
-use concoord_gateway::json::arguments;
+use concoord_json::arguments;
 use hdrhistogram::Histogram;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;

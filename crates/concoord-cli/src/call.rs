@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Client, Error, Options as ClientOptions};
-use concoord_gateway::json::{AsJson, arguments, exception_to_json, to_json};
+use concoord_json::{AsJson, arguments, exception_to_json, to_json};
 use serde_json::json;
 
 use super::cluster_options::ClusterOptions;

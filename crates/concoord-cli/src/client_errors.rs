@@ -1,7 +1,7 @@
 //! Converts errors of the client library to exit codes and messages.
 
 use concoord::Error;
-use concoord_gateway::json::to_json;
+use concoord_json::to_json;
 use concoord_protocol::value::{Exception, Value};
 use concoord_server::observe::escape;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use concoord::{Client, Options as ClientOptions, Value};
-use concoord_gateway::json::to_json;
+use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use concoord_server::date::in_words;
 use concoord_server::observe::escape;

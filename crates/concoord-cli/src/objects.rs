@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
-use concoord_gateway::json::to_json;
+use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};

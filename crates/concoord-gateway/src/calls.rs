@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, ObjectName, Value};
+use concoord_json::AsJson;
 use concoord_protocol::builtin;
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::operation::Operation;
@@ -10,7 +11,6 @@ use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use crate::json::{self, AsJson};
 use crate::problem::{Problem, ProblemKind};
 use crate::request::{header, parameters};
 use crate::sessions::SessionInUse;
@@ -56,7 +56,8 @@ impl HttpCall {
             }
         };
         let text = if text.trim().is_empty() { "[]" } else { &text };
-        let arguments = json::arguments(text).map_err(|it| ProblemKind::BadRequest.with(it))?;
+        let arguments =
+            concoord_json::arguments(text).map_err(|it| ProblemKind::BadRequest.with(it))?;
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };
         Ok(Self {
             needs_session: always_needs_session(&object, method)

@@ -18,7 +18,6 @@
 mod budget;
 mod calls;
 mod connections;
-pub mod json;
 mod openapi;
 mod overview;
 mod problem;

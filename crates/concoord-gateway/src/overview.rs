@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use concoord::tokio::status_of;
 use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Status, Value};
+use concoord_json::to_json;
 use concoord_protocol::builtin;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::{Member, Role};
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_local;
 
-use crate::json::to_json;
 use crate::problem::{Problem, ProblemKind};
 use crate::tokens::TokenClient;
 

@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 use concoord::{Error, Exception, Refusal};
+use concoord_json::AsJson;
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use serde::Serialize;
 
-use crate::json::AsJson;
 use crate::reply::{self, HttpReply};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
+use concoord_json::AsJson;
 use concoord_protocol::operation::Operation;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::json::AsJson;
 use crate::problem::Problem;
 use crate::reply::{self, HttpReply};
 use crate::tokens::TokenClient;

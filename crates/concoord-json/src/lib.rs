@@ -71,7 +71,7 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
 ///
 /// # Errors
 /// If there are too many, if they nest too deep, or if the parser would round an integer.
-pub(crate) fn count_values(text: &str) -> Result<usize, String> {
+pub fn count_values(text: &str) -> Result<usize, String> {
     let (mut is_in_string, mut is_escaped) = (false, false);
     let (mut depth, mut deepest) = (0_usize, 0);
     let parts = text.split(|character| {
