@@ -23,9 +23,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::cluster_options::ClusterOptions;
-use super::exit::Failure;
+use super::exit::{EXIT_CODES, Failure};
 use super::output::{fields, note, say_result};
-use super::{runtime, seconds};
+use super::parse::seconds;
+use super::runtime::runtime;
 
 /// The default class.
 const OBJECT: &str = "concoord.object.counter.Counter";
@@ -37,7 +38,7 @@ const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterOptions,

@@ -7,16 +7,16 @@ use concoord_json::{AsJson, arguments, exception_to_json, to_json};
 use serde_json::json;
 
 use super::cluster_options::ClusterOptions;
-use super::exit::Failure;
-use super::locks::full_class;
+use super::exit::{EXIT_CODES, Failure};
+use super::objects::full_class;
 use super::output::{say_json, say_json_line};
-use super::seconds;
+use super::parse::seconds;
 
 /// Timeout for connecting. It is long enough for an election, but users don't wait too long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Name of the method
     method: String,

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use concoord_server::hosting::python_process;
 
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::python;
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Dotted name of the class, such as booking.Booking
     #[arg(required = true, value_name = "CLASS")]

@@ -2,13 +2,13 @@
 //!
 //! The replicas are child processes. Their key and their data are in a temporary folder.
 
+mod dev_cluster;
 mod reload;
 mod replica_process;
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,28 +18,25 @@ use concoord_core::builtin::counter;
 use concoord_gateway::{FaultInjection, GatewayConfig};
 use concoord_server::node::config::WorkerSpec;
 use tokio::net::TcpListener;
-use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
 
+use self::dev_cluster::DevCluster;
 use self::replica_process::ReplicaProcess;
 use super::cluster_options::BOOTSTRAP;
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::{address_options, check, gateway, python, replica, runtime, upgrade};
+use super::runtime::runtime;
+use super::{address_options, gateway, python, replica, upgrade};
 
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long `concoord check` may delay the start, or the next upgrade.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The classes of the Python package that the cluster hosts, besides the user's class.
 const READY_MADE: [&str; 2] =
     ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Dotted name of the class; the cluster switches to each version that you save
     #[arg(default_value = counter::CLASS)]
@@ -50,18 +47,6 @@ pub(crate) struct Options {
     /// The Python in which the class can be imported
     #[arg(long)]
     python: Option<PathBuf>,
-}
-
-/// What the commands of replicas and upgrades have in common.
-struct DevCluster {
-    /// The command that starts this program.
-    program: Vec<OsString>,
-    class: String,
-    /// Further classes. They need the Python package, which a build with cargo lacks.
-    ready_made: Vec<&'static str>,
-    python: PathBuf,
-    addresses: Vec<SocketAddr>,
-    folder: PathBuf,
 }
 
 pub(crate) fn run(
@@ -211,44 +196,4 @@ Ctrl-C stops the replicas and deletes their data.",
         token = *token.to_text(),
         key_file = cluster.key_file().display(),
     )
-}
-
-impl DevCluster {
-    fn key_file(&self) -> PathBuf {
-        self.folder.join("keys")
-    }
-
-    fn bootstrap(&self) -> String {
-        self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-    }
-
-    /// Runs `concoord check`. Returns a text for the user, unless the class has no problems.
-    async fn findings(&self) -> Option<String> {
-        let class = &self.class;
-        if class.starts_with("concoord.") {
-            return None;
-        }
-        let mut command = Command::from(check::command(&self.python));
-        command.arg(class).env("PYTHONDONTWRITEBYTECODE", "1");
-        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-        match timeout(CHECK_TIMEOUT, command.output()).await {
-            Ok(Ok(output)) if output.status.success() => None,
-            Ok(Ok(output)) if output.status.code() == Some(Exit::Findings as i32) => {
-                let findings = String::from_utf8_lossy(&output.stdout);
-                Some(format!("\nconcoord check found problems:\n{}", findings.trim_end()))
-            }
-            _ => Some(format!("\nThe check has no result: run `concoord check {class}`.")),
-        }
-    }
-
-    /// Returns a subcommand of this program for this cluster. Its process does not get the
-    /// terminal's Ctrl-C. Dropping the handle of the process kills it.
-    fn command(&self, subcommand: &str) -> Command {
-        let (program, arguments) = self.program.split_first().expect("a program has a name");
-        let mut command = Command::new(program);
-        command.args(arguments).args([subcommand, "-b", &self.bootstrap()]);
-        command.arg("--key").arg(self.key_file()).arg("--python").arg(&self.python);
-        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-        command
-    }
 }

@@ -6,7 +6,7 @@ use concoord_dns::{Zone, parse_domain};
 use concoord_protocol::view::{Member, View};
 
 use super::cluster_options::ClusterOptions;
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::say;
 use super::replica::{DNS_TTL, ttl};
 use super::status::{first, reason};
@@ -21,7 +21,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct ZoneOptions {
     #[command(flatten)]
     cluster: ClusterOptions,

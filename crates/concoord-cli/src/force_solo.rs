@@ -7,11 +7,12 @@ use concoord::Status;
 use concoord_protocol::message::{AdminRequest, Request};
 use concoord_protocol::view::View;
 
+use super::admin;
 use super::cluster_options::{ClusterOptions, with_address};
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
+use super::parse::{addresses, seconds};
 use super::status::{first, reason};
-use super::{addresses, admin, seconds};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -19,7 +20,7 @@ use super::{addresses, admin, seconds};
         Calls that the others acknowledged without this replica are lost. Use this only if the \
         others are destroyed, or if you give up their state: if they return, they discard it and \
         join as new members.",
-    after_long_help = super::EXIT_CODES
+    after_long_help = EXIT_CODES
 )]
 #[command(mut_arg("boot", |boot| boot.help("address:port of the one replica that continues")))]
 pub(crate) struct Options {

@@ -9,10 +9,11 @@ use concoord_server::observe::logging;
 use tokio::net::TcpListener;
 
 use super::cluster_options::BOOTSTRAP;
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::say;
+use super::parse::seconds;
+use super::runtime::runtime;
 use super::signals::stop_request;
-use super::{runtime, seconds};
 
 /// The default address of a gateway.
 pub(crate) const LISTEN: &str = "127.0.0.1:8140";
@@ -23,7 +24,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The gateway needs no key: each request carries a token of `concoord key client`.",
-    after_long_help = super::EXIT_CODES
+    after_long_help = EXIT_CODES
 )]
 pub(crate) struct Options {
     /// address:port of a replica, or several separated by commas, or their domain name

@@ -15,6 +15,7 @@ mod dns;
 mod exit;
 mod force_solo;
 mod gateway;
+mod holders;
 mod key;
 mod lock;
 mod locks;
@@ -23,31 +24,27 @@ mod members;
 mod object;
 mod objects;
 mod output;
+mod parse;
 mod python;
 mod rebuild;
 mod replica;
 mod replica_connection;
 mod route53_keys;
+mod runtime;
 mod signals;
 mod snapshot;
 mod status;
 mod supervise;
+mod time_text;
 mod upgrade;
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use concoord::Bootstrap;
 use concoord_auth::contains_secret;
 use exit::{EXIT_CODES, Failure};
 use output::note;
-use tokio::runtime::LocalRuntime;
-
-/// How long a command may take to look up names.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Parser)]
 #[command(
@@ -221,30 +218,8 @@ where
     arguments
 }
 
-/// Parses a number of seconds: `10`, `0.5`.
-fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().map_err(|_| "write a number of seconds, such as 10 or 0.5")?;
-    match Duration::try_from_secs_f64(seconds) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
-        Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
-    }
-}
-
-/// Parses the addresses of replicas: `host:port, host:port`, or domain names. Looking up the names
-/// may take `timeout`.
-fn addresses(text: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
-    Ok(text.parse::<Bootstrap>()?.look_up(timeout)?)
-}
-
-/// Creates the runtime for commands with sockets. It has one thread.
-fn runtime() -> Result<LocalRuntime, Failure> {
-    concoord_server::runtime()
-        .map_err(|error| Failure::failed(format!("can't start the runtime: {error}")))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::exit::Exit;
     use super::*;
 
     #[test]
@@ -258,21 +233,6 @@ mod tests {
         assert_eq!(arguments, ["concoord", "replica", "-o", "A.B"]);
         let arguments = with_lower_case_command(["concoord", "Nothing"]);
         assert_eq!(arguments, ["concoord", "Nothing"]);
-    }
-
-    #[test]
-    fn replicas_are_named_by_address_and_port() {
-        let expected: Vec<SocketAddr> =
-            vec![([127, 0, 0, 1], 14000).into(), ([127, 0, 0, 1], 14001).into()];
-        let addresses = |text| addresses(text, LOOK_UP_TIMEOUT);
-        assert_eq!(addresses("127.0.0.1:14000, 127.0.0.1:14001").unwrap(), expected);
-        assert_eq!(addresses("127.0.0.1,127.0.0.1:14001").unwrap(), expected);
-        for text in ["", "127.0.0.1:14000,", "127.0.0.1:99999", "no host:1"] {
-            assert_eq!(addresses(text).unwrap_err().exit, Exit::Usage, "{text}");
-        }
-        let failure = addresses("name.invalid").unwrap_err();
-        assert_eq!(failure.exit, Exit::Unreachable);
-        assert!(failure.message.contains("name.invalid: "), "{}", failure.message);
     }
 
     #[test]
@@ -298,13 +258,5 @@ mod tests {
 
     fn to_os(words: &[&str]) -> Vec<OsString> {
         words.iter().map(OsString::from).collect()
-    }
-
-    #[test]
-    fn seconds_are_greater_than_zero() {
-        assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
-        for text in ["0", "-1", "NaN", "inf", "ten", ""] {
-            assert!(seconds(text).is_err(), "{text}");
-        }
     }
 }

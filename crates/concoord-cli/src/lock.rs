@@ -20,12 +20,12 @@ use tokio::time::timeout;
 
 use super::cluster_options::ClusterOptions;
 use super::exit::{Exit, Failure};
-use super::locks::held_by;
-use super::objects::text;
-use super::output::note;
+use super::holders::held_by;
+use super::output::{note, text};
+use super::parse::seconds;
+use super::runtime::runtime;
 use super::signals::Signals;
 use super::supervise::Supervised;
-use super::{runtime, seconds};
 
 /// Timeout for all calls except waiting for the lock.
 const ANSWER: Duration = Duration::from_secs(60);

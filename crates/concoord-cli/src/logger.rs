@@ -11,16 +11,16 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::runtime;
+use super::runtime::runtime;
 use super::signals::stop_request;
 
 /// Maximum number of connected senders: far more than a cluster has members.
 const SENDERS_MAX: usize = 256;
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Address to listen on
     #[arg(short, long, default_value = "127.0.0.1")]

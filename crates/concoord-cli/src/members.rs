@@ -8,19 +8,20 @@ use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
 use concoord_protocol::view::{ReplicaId, View};
 use serde_json::json;
 
+use super::admin;
 use super::cluster_options::{ClusterOptions, with_address};
-use super::exit::Failure;
+use super::exit::{EXIT_CODES, Failure};
 use super::output::{note, say_result, table};
+use super::parse::{LOOK_UP_TIMEOUT, addresses, seconds};
 use super::status::{
     Answered, first, leader, recently_removed, role, show_cluster, title, to_json, when_and_why,
 };
-use super::{LOOK_UP_TIMEOUT, addresses, admin, seconds};
 
 /// How long each replica may take to send its status for the list.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Option<Action>,

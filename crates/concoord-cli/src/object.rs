@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use concoord_server::hosting::python_process;
 
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::python;
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Dotted name of the class
     #[arg(short, long, value_name = "OBJECTNAME")]

@@ -9,13 +9,13 @@ use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::ClusterOptions;
-use super::exit::Failure;
-use super::locks::{self, full_class};
-use super::output::{say_result, table};
-use super::seconds;
+use super::exit::{EXIT_CODES, Failure};
+use super::holders;
+use super::output::{say_result, table, text};
+use super::parse::seconds;
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Option<Action>,
@@ -122,7 +122,7 @@ fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> 
 fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
     let description = call(client, object, Operation::Describe.method(), vec![], options.timeout)?;
     // Holders and waiters get a table of their own.
-    let parties = locks::rows(&description, &[]);
+    let parties = holders::rows(&description, &[]);
     let Value::Map(description) = description else { return Err(unexpected_answer()) };
     let fields = description.iter().map(|(name, value)| (text(name), to_json(value))).collect();
     let rows: Vec<Vec<String>> = description
@@ -132,7 +132,7 @@ fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Fa
         .collect();
     let mut shown = table(&rows);
     if !parties.is_empty() {
-        shown += &format!("\n\n{}", table(&[vec![locks::head(&[])], parties].concat()));
+        shown += &format!("\n\n{}", table(&[vec![holders::head(&[])], parties].concat()));
     }
     say_result(options.json, &Json::Object(fields), &shown);
     Ok(())
@@ -147,11 +147,29 @@ fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), 
     Ok(())
 }
 
-/// Returns a string as it is, and other values as JSON.
-pub(crate) fn text(value: &Value) -> String {
-    if let Value::Str(text) = value { text.clone() } else { to_json(value).to_string() }
+/// Returns the full name of a class. A built-in class may be given without its module, in any case:
+/// `Lock` or `lock`.
+pub(crate) fn full_class(name: &str) -> String {
+    for class in concoord_protocol::builtin::class_names() {
+        if class.rsplit('.').next().is_some_and(|short| short.eq_ignore_ascii_case(name)) {
+            return class.to_owned();
+        }
+    }
+    name.to_owned()
 }
 
 pub(crate) fn unexpected_answer() -> Failure {
     Failure::failed("the replica sent an unexpected answer: it has another version")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn built_in_classes_may_be_given_without_their_module() {
+        assert_eq!(full_class("Lock"), "concoord.object.lock.Lock");
+        assert_eq!(full_class("booking.Booking"), "booking.Booking");
+        assert_eq!(full_class(""), "");
+    }
 }

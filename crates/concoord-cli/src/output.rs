@@ -9,6 +9,7 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 
+use concoord_json::to_json;
 use concoord_server::observe::escape;
 use serde_json::Value;
 
@@ -104,6 +105,11 @@ pub(crate) fn grouped(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Returns a string as it is, and other values as JSON.
+pub(crate) fn text(value: &concoord::Value) -> String {
+    if let concoord::Value::Str(text) = value { text.clone() } else { to_json(value).to_string() }
 }
 
 #[cfg(test)]

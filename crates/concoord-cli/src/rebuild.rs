@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use concoord_server::storage::set_aside;
 
-use super::exit::Failure;
+use super::exit::{EXIT_CODES, Failure};
 use super::output;
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// The data folder of a stopped replica
     #[arg(long, value_name = "DIR")]

@@ -29,10 +29,12 @@ use tokio::time::sleep;
 
 use super::address_options::{AddressOptions, host_address};
 use super::cluster_options::{KeyOption, with_key};
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
+use super::parse::seconds;
+use super::python;
 use super::replica_connection::ReplicaConnection;
-use super::{python, runtime, seconds};
+use super::runtime::runtime;
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -53,7 +55,7 @@ const DOMAIN_TIMEOUT: Duration = Duration::from_secs(2);
 #[command(
     after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
                   that are all listed in the same -b found a cluster together if there is none.",
-    after_long_help = super::EXIT_CODES
+    after_long_help = EXIT_CODES
 )]
 pub(crate) struct Options {
     #[command(flatten)]

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::cluster_options::UNREACHABLE_ADVICE;
 use super::exit::{Exit, Failure};
-use super::runtime;
+use super::runtime::runtime;
 
 /// How long connecting to one replica may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

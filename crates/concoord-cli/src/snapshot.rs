@@ -12,17 +12,18 @@ use concoord_core::format::durable::{Snapshot, SnapshotSummary};
 use concoord_core::format::snapshot_file::{self, SnapshotError, Writer};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
-use concoord_server::date::utc;
 use concoord_server::node::config::{Backup, FieldMatching};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 
 use self::backup_io::{BackupOutput, open_input};
 use super::cluster_options::{ClusterOptions, KeyOption};
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{fields, note, note_result, say_result};
+use super::parse::seconds;
+use super::replica;
 use super::replica_connection::ReplicaConnection;
-use super::{replica, seconds};
+use super::time_text::utc;
 
 /// Maximum bytes of one read or write of the file.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -30,13 +31,13 @@ const BUFFER_BYTES: usize = 256 << 10;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Write a backup of a running cluster to a file
-    #[command(after_long_help = super::EXIT_CODES)]
+    #[command(after_long_help = EXIT_CODES)]
     Save(Save),
     /// Start the first replica of a new cluster from a backup
-    #[command(after_long_help = super::EXIT_CODES)]
+    #[command(after_long_help = EXIT_CODES)]
     Restore(Restore),
     /// Check a backup and show what it contains
-    #[command(after_long_help = super::EXIT_CODES)]
+    #[command(after_long_help = EXIT_CODES)]
     Show(Show),
 }
 

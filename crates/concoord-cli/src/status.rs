@@ -6,17 +6,18 @@ use std::time::Duration;
 use concoord::{Attempts, Error, Status, status_of};
 use concoord_protocol::address::Address;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
-use concoord_server::date::{ago, in_words, is_recent, utc};
+use concoord_server::date::is_recent;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{grouped, say_result, table};
-use super::{addresses, seconds};
+use super::parse::{addresses, seconds};
+use super::time_text::{ago, in_words, utc};
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterOptions,

@@ -30,8 +30,9 @@ use tokio::time::{sleep, timeout};
 use self::reaper::Reaper;
 use super::exit::{Exit, Failure};
 use super::output::note;
+use super::parse::seconds;
+use super::runtime::runtime;
 use super::signals::{Received, Signals, send};
-use super::{runtime, seconds};
 
 /// Pause after a SIGKILL before the remaining processes are listed again.
 const KILL_AGAIN: Duration = Duration::from_millis(20);

@@ -17,15 +17,17 @@ use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::cluster_options::{ClusterOptions, with_address};
-use super::exit::{Exit, Failure};
+use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say_result};
-use super::{addresses, python, runtime, seconds};
+use super::parse::{addresses, seconds};
+use super::python;
+use super::runtime::runtime;
 
 /// How long the cluster may take to answer, besides the time of the migration.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// A class that the cluster hosts, such as booking.Booking; all its classes change together
     class: String,

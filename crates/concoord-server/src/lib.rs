@@ -21,8 +21,9 @@ pub mod net;
 pub mod node;
 pub mod observe;
 pub mod storage;
-pub mod task;
+mod task;
 
 pub use hosting::worker::LoadError;
 pub use node::config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec};
-pub use node::driver::{RunError, run, runtime};
+pub use node::driver::{run, runtime};
+pub use node::run_error::RunError;

@@ -6,4 +6,5 @@ pub(crate) mod driver;
 pub(crate) mod inbox;
 pub(crate) mod process_watch;
 pub(crate) mod replica_handle;
+pub(crate) mod run_error;
 pub(crate) mod test_clock;

@@ -19,13 +19,14 @@ mod data_folder;
 mod discard;
 mod file_io;
 mod log_writer;
+mod messages;
 mod recovery;
 mod segment_allocator;
 mod snapshot_writer;
+mod storage_error;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Display;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -39,72 +40,23 @@ use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-pub use self::data_folder::is_unlocked;
 pub(crate) use self::data_folder::was_rebuilt;
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
+pub use self::data_folder::{FolderOwner, is_unlocked};
 use self::discard::delete_discarded;
-use self::log_writer::{LogWriter, ToLogWriter};
+use self::log_writer::LogWriter;
+pub use self::messages::StorageEvent;
+use self::messages::ToLogWriter;
 use self::recovery::FolderState;
 use self::segment_allocator::SegmentAllocator;
 use self::snapshot_writer::SnapshotWriter;
+pub use self::storage_error::StorageError;
 
 /// How long a stopping replica waits for pending disk operations.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a discarded replica may take to finish its pending disk operations.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The replica that a data folder belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FolderOwner {
-    /// The class of the object.
-    pub class: String,
-
-    /// Whether the replica is a witness, which stores no object.
-    pub witness: bool,
-}
-
-/// The progress of requests to the storage.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StorageEvent {
-    /// Every [`Persist`] up to that number is persisted.
-    Persisted(u64),
-    /// The snapshot at that index is persisted, or the reason why not. It can be requested again.
-    Saved(u64, Result<(), String>),
-    /// The disk is full, or file descriptors or memory have run out. The operation is tried again
-    /// every second. The reason is a sentence for operators.
-    Full(String),
-    /// The operation that reported [`Self::Full`] has succeeded.
-    SpaceAvailable,
-    /// The disk failed. Pending requests get no answer: whether their data is persisted is unknown,
-    /// and another attempt would not find out. The reason is a sentence for operators.
-    Failed(String),
-}
-
-/// Why a data folder can't be used, and what to do.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StorageError(String);
-
-impl StorageError {
-    /// `text` follows the path of the file or folder: ` is in use` or `: a file is missing`.
-    fn new(path: &Path, text: impl Display) -> Self {
-        Self(format!("{}{text}", path.display()))
-    }
-
-    fn io(path: &Path, error: io::Error) -> Self {
-        Self::new(path, format_args!(" can't be used: {error}"))
-    }
-
-    /// A newer version wrote the folder.
-    fn newer(folder: &Path, format: u32) -> Self {
-        let text = format!(
-            " has format {format}, which this version does not support: use the version that wrote \
-             it, or a later one"
-        );
-        Self::new(folder, text)
-    }
-}
 
 /// Returns the class of the default object, if the folder belongs to a member of a cluster.
 pub fn stored_class(folder: &Path) -> Option<String> {

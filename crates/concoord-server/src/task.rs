@@ -3,16 +3,16 @@
 use tokio::task::{JoinHandle, spawn_local};
 
 /// A task on this thread. Dropping it ends the task.
-pub struct Task(JoinHandle<()>);
+pub(crate) struct Task(JoinHandle<()>);
 
 impl Task {
     /// Starts a task.
-    pub fn spawn(future: impl Future<Output = ()> + 'static) -> Self {
+    pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) -> Self {
         Self(spawn_local(future))
     }
 
     /// Waits until the task has ended. Logs it if the task panicked.
-    pub async fn finished(&mut self) {
+    pub(crate) async fn finished(&mut self) {
         if let Err(error) = (&mut self.0).await
             && error.is_panic()
         {
@@ -21,7 +21,7 @@ impl Task {
     }
 
     /// Returns whether the task has ended.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.0.is_finished()
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::DevCluster;
+use super::dev_cluster::DevCluster;
 use crate::output::note;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -10,14 +10,13 @@ use std::time::Duration;
 use concoord_gateway::ReplicaFault;
 use concoord_protocol::address::Address;
 use concoord_server::observe::logging::FILTER_VARIABLE;
-use concoord_server::task::Task;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::sync::watch;
-use tokio::task::spawn_local;
+use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
 
-use super::DevCluster;
+use super::dev_cluster::DevCluster;
 use crate::exit::Failure;
 use crate::output::note;
 
@@ -26,7 +25,8 @@ const FAULT_TIME: Duration = Duration::from_secs(5);
 
 pub(super) struct ReplicaProcess {
     shared: Rc<Shared>,
-    _supervisor: Task,
+    /// Dropping it ends the task.
+    _supervisor: JoinSet<()>,
 }
 
 struct Shared {
@@ -48,7 +48,9 @@ impl ReplicaProcess {
         let phase = watch::Sender::new(ProcessPhase::Starting);
         let shared =
             Rc::new(Shared { address, pid: None.into(), is_stopping: false.into(), phase });
-        Self { _supervisor: Task::spawn(Rc::clone(&shared).supervise(cluster)), shared }
+        let mut supervisor = JoinSet::new();
+        supervisor.spawn_local(Rc::clone(&shared).supervise(cluster));
+        Self { shared, _supervisor: supervisor }
     }
 
     pub(super) async fn wait_until_serving(&self) -> Result<(), Failure> {

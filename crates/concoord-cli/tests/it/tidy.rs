@@ -1,6 +1,6 @@
 //! Checks of the repository: documentation, dependencies and module boundaries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -120,6 +120,83 @@ fn rust_files_of_a_crate_have_different_names() {
         let (crate_name, name) = (parts[1], parts[parts.len() - 1]);
         let may_repeat = ["lib.rs", "main.rs", "mod.rs"].contains(&name);
         assert!(may_repeat || seen.insert((crate_name, name)), "rename {file}: the name is taken");
+    }
+}
+
+/// The modules of a crate, such as `crate::net::clients`, each with the others that it names.
+fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let folder = format!("crates/{crate_name}/src");
+    let mut sources = BTreeMap::new();
+    for file in files(&[&folder], ".rs").iter().filter(|file| !file.contains("/tests/")) {
+        let path = file[folder.len()..].trim_end_matches(".rs").trim_end_matches("/lib");
+        let text = text(file);
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
+        let code: Vec<_> = code.map(|line| line.split("//").next().unwrap()).collect();
+        sources.insert(format!("crate{}", path.replace('/', "::")), code.join("\n"));
+    }
+    let parent = |path: &str| Some(path.rsplit_once("::")?.0.to_owned());
+    let mut imports = BTreeMap::new();
+    for (module, code) in &sources {
+        let mut named = BTreeSet::new();
+        for path in paths_in_code(code) {
+            let mut path = match path.split_once("::") {
+                Some(("crate", _)) => path,
+                Some(("super", rest)) => format!("{}::{rest}", parent(module).unwrap()),
+                Some(("self", rest)) => format!("{module}::{rest}"),
+                _ => format!("{module}::{path}"),
+            };
+            while !sources.contains_key(&path) {
+                path = parent(&path).unwrap();
+            }
+            named.insert(path);
+        }
+        named.remove(module);
+        imports.insert(module.clone(), named);
+    }
+    imports
+}
+
+/// The paths in Rust code. `a::{b, c}` counts as `a::b` and `a::c`.
+fn paths_in_code(code: &str) -> Vec<String> {
+    let is_other = |it: char| !it.is_alphanumeric() && !"_:".contains(it);
+    let mut paths = Vec::new();
+    let mut prefixes: Vec<String> = Vec::new();
+    for piece in code.split_inclusive(is_other) {
+        let word = piece.trim_end_matches(is_other);
+        let path = format!("{}{word}", prefixes.last().map_or("", String::as_str));
+        if piece.ends_with("::{") {
+            prefixes.push(path);
+            continue;
+        }
+        if !word.is_empty() && path.contains("::") {
+            paths.push(path);
+        }
+        if piece.ends_with('}') {
+            prefixes.pop();
+        }
+    }
+    paths
+}
+
+#[test]
+fn files_of_the_server_and_of_the_commands_import_each_other_in_no_cycle() {
+    assert!(imports("concoord-server")["crate::net::endpoint"].contains("crate::node::run_error"));
+    assert!(imports("concoord-cli")["crate::snapshot"].contains("crate::replica"));
+    for crate_name in ["concoord-server", "concoord-cli"] {
+        // Take away each module that imports none of the others, or that none of them imports. Only
+        // cycles remain.
+        let mut left = imports(crate_name);
+        loop {
+            let before = left.clone();
+            left.retain(|module, named| {
+                named.retain(|other| before.contains_key(other));
+                !named.is_empty() && before.values().any(|named| named.contains(module))
+            });
+            if left == before {
+                break;
+            }
+        }
+        assert!(left.is_empty(), "{crate_name} has a cycle: {left:#?}");
     }
 }
 

@@ -10,7 +10,8 @@ use concoord_auth::{
 use concoord_protocol::message::Welcome;
 use jiff::Timestamp;
 
-use super::{AuditLog, ReplicaKeys, Source};
+use super::audit::{AuditLog, Source};
+use super::keys::ReplicaKeys;
 use crate::net::connection::{Connection, ReadError, Reader};
 use crate::node::replica_handle::ReplicaHandle;
 

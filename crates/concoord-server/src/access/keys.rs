@@ -10,7 +10,7 @@ use concoord_auth::{Channel, ClusterKey, KeyError, KeyFileError, KeyRing, KeySto
 use concoord_protocol::message::KeyChange;
 use tokio::task::spawn_blocking;
 
-use super::AuditLog;
+use super::audit::AuditLog;
 
 pub(crate) struct ReplicaKeys {
     store: RefCell<KeyStore>,

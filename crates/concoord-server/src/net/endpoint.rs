@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use tokio::net::TcpListener;
 
-use crate::RunError;
 use crate::access::{AuditLog, Authenticator, ReplicaKeys};
 use crate::net::clients::Clients;
 use crate::net::dialer::Dialer;
@@ -15,6 +14,7 @@ use crate::node::config::ReplicaConfig;
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
+use crate::node::run_error::RunError;
 use crate::observe::metrics::Metrics;
 use crate::task::Task;
 

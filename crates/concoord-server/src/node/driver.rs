@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
-use concoord_auth::KeyFileError;
 use concoord_core::format::durable::Recovered;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;
@@ -28,18 +27,18 @@ use crate::date::wall_ms;
 use crate::fail_point::{before_action, maybe_abort};
 use crate::hosting::journal::CrashRecord;
 use crate::hosting::local_code;
-use crate::hosting::worker::LoadError;
 use crate::hosting::worker_switch::WorkerSwitch;
 use crate::net::clients::Clients;
 use crate::net::endpoint::Endpoint;
 use crate::net::peers::Peers;
 use crate::node::config::{
-    Backup, ConfigError, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
+    Backup, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
 };
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::process_watch::{ProcessWatch, own_process};
 use crate::node::replica_handle::ReplicaHandle;
+use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
 use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class, was_rebuilt};
@@ -58,29 +57,6 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two lookups.
 const LOOK_UP_PAUSE: Duration = Duration::from_secs(2);
-
-/// Why a replica could not start, or stopped by itself.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The key file can't be used.
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
-    /// The object could not be loaded.
-    #[error(transparent)]
-    Object(#[from] LoadError),
-    /// The system refused a resource, such as a socket or random numbers.
-    #[error("the system refuses what a replica needs: {0}")]
-    System(#[from] io::Error),
-    /// The data folder can't be used.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The backup can't be restored here, or the replica can't continue.
-    #[error("{0}")]
-    Stopped(String),
-}
 
 /// Creates the runtime for [`run`]. It has one thread, so no other task on it may block.
 ///

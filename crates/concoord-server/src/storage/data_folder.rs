@@ -10,7 +10,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
-use super::{FolderOwner, StorageError};
+use super::storage_error::StorageError;
 use crate::date::wall_ms;
 
 /// The version of the folder's format.
@@ -45,6 +45,16 @@ pub(crate) fn was_rebuilt(folder: &Path) -> bool {
 /// Returns whether the folder has a lock file that no running replica has locked.
 pub fn is_unlocked(folder: &Path) -> bool {
     File::open(folder.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
+}
+
+/// The replica that a data folder belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FolderOwner {
+    /// The class of the object.
+    pub class: String,
+
+    /// Whether the replica is a witness, which stores no object.
+    pub witness: bool,
 }
 
 /// An open data folder. It is locked, so that no other process can open it.

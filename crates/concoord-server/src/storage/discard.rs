@@ -18,9 +18,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::StorageError;
 use super::data_folder::{DISCARDED, DISCARDING, DataFolder, WAS};
 use super::file_io::{Kind, delete, maybe_fail, sync_folder, write_whole};
+use super::storage_error::StorageError;
 
 impl DataFolder {
     /// Writes the identity of the old replica to `discarding/`. Does nothing if the old replica has

@@ -11,12 +11,12 @@ use concoord_core::format::wal::{Next, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::StorageEvent;
 use super::data_folder::{DataFolder, Identity};
 use super::file_io::{Buffer, Segment};
+use super::messages::{
+    ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
+};
 use super::recovery::FolderState;
-use super::segment_allocator::ToSegmentAllocator;
-use super::snapshot_writer::ToSnapshotWriter;
 
 /// Payload bytes after which no more records are added to a batch. Larger batches would only delay
 /// the acknowledgement of their first records.
@@ -24,33 +24,6 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// How long the log must be idle before a mark confirms the last batch. See [`LogWriter::mark`].
 const MARK_DELAY: Duration = Duration::from_millis(100);
-
-/// Requests to the log writer, and answers of the other two threads.
-#[derive(Debug)]
-pub(super) enum ToLogWriter {
-    Persist(Persist),
-    Save(Snapshot),
-    /// The requested segment exists.
-    Created(ReadySegment),
-    /// The snapshot at this index is persisted. A [`Persist`] waits for it.
-    Stored(u64),
-    /// The snapshot at this index is persisted, and older ones are deleted. The segments that it
-    /// covers can be deleted, too.
-    Truncate(u64),
-    /// The disk is full. The other thread tries again.
-    Full(String),
-    /// The other thread failed for another reason, and the log writer must stop.
-    Failed(String),
-    Stop,
-}
-
-/// A segment that exists and is not used yet.
-#[derive(Debug)]
-pub(super) struct ReadySegment {
-    pub(super) number: u64,
-    pub(super) bytes: u64,
-    pub(super) file: Segment,
-}
 
 /// Records that are written and synced together.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use concoord_core::format::snapshot_file::{self, SnapshotError};
 use concoord_core::format::wal::{self, Log, Scan, ScanError, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 
-use super::StorageError;
 use super::data_folder::{DataFolder, Identity};
 use super::file_io::{Buffer, Kind, Segment, delete, read_segment, sync_folder};
+use super::storage_error::StorageError;
 
 /// The state of a data folder after recovery.
 #[derive(Debug)]

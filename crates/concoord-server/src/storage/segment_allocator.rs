@@ -8,19 +8,10 @@ use std::time::Duration;
 
 use super::data_folder::DataFolder;
 use super::file_io::{Kind, Segment, delete, is_full, sync_folder};
-use super::log_writer::{ReadySegment, ToLogWriter};
+use super::messages::{ReadySegment, ToLogWriter, ToSegmentAllocator};
 
 /// Pause before an operation that found the disk full is tried again.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
-
-/// Requests to the segment allocator.
-#[derive(Debug)]
-pub(super) enum ToSegmentAllocator {
-    /// Create a segment with this number and this size in bytes.
-    Create(u64, u64),
-    /// Delete these segments.
-    Delete(Vec<u64>),
-}
 
 pub(super) struct SegmentAllocator {
     folder: Arc<DataFolder>,

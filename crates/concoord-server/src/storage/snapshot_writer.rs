@@ -12,28 +12,16 @@ use concoord_core::format::snapshot_file;
 use concoord_protocol::message::SnapshotMetadata;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::data_folder::DataFolder;
+use super::data_folder::{DataFolder, FolderOwner};
 use super::discard::delete_discarded;
 use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, write_whole};
-use super::log_writer::ToLogWriter;
+use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
 use super::segment_allocator::RETRY;
-use super::{FolderOwner, StorageEvent};
 use crate::date::wall_ms;
 
 /// Number of unsynced bytes after which a snapshot is synced. Frequent syncs keep the disk's queue
 /// short, so that a sync of the log does not wait long.
 const SYNC_BYTES: usize = 8 << 20;
-
-/// Requests to the snapshot writer.
-#[derive(Debug)]
-pub(super) enum ToSnapshotWriter {
-    /// Write a snapshot for [`StorageEvent::Saved`]. If this fails, it is not tried again.
-    Save(Snapshot),
-    /// Write a snapshot that the log writer waits for.
-    Store(Snapshot),
-    /// Delete the snapshots before this index, and the log entries that they cover.
-    DeleteBefore(u64),
-}
 
 pub(super) struct SnapshotWriter {
     folder: Arc<DataFolder>,

@@ -12,7 +12,7 @@ use concoord_protocol::limits::SEGMENT_BYTES;
 use concoord_test::{Need, lacks};
 use tempfile::TempDir;
 
-use super::snapshot_writer::ToSnapshotWriter;
+use super::messages::ToSnapshotWriter;
 use super::*;
 
 /// Far longer than any disk needs.
@@ -475,7 +475,7 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
         let path = folder.segment(number);
         file_io::Segment::create(&path, SEGMENT_BYTES).unwrap();
         let file = file_io::Segment::open(&path).unwrap();
-        let segment = log_writer::ReadySegment { number, bytes: SEGMENT_BYTES, file };
+        let segment = messages::ReadySegment { number, bytes: SEGMENT_BYTES, file };
         requests_tx.send(ToLogWriter::Created(segment)).unwrap();
     };
     const MIB: usize = 1 << 20;

@@ -1,0 +1,55 @@
+//! Parses the values of options that several commands have.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use concoord::Bootstrap;
+
+use super::exit::Failure;
+
+/// How long a command may take to look up names.
+pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Parses a number of seconds: `10`, `0.5`.
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().map_err(|_| "write a number of seconds, such as 10 or 0.5")?;
+    match Duration::try_from_secs_f64(seconds) {
+        Ok(duration) if !duration.is_zero() => Ok(duration),
+        Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
+    }
+}
+
+/// Parses the addresses of replicas: `host:port, host:port`, or domain names. Looking up the names
+/// may take `timeout`.
+pub(crate) fn addresses(text: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
+    Ok(text.parse::<Bootstrap>()?.look_up(timeout)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit::Exit;
+
+    #[test]
+    fn replicas_are_named_by_address_and_port() {
+        let expected: Vec<SocketAddr> =
+            vec![([127, 0, 0, 1], 14000).into(), ([127, 0, 0, 1], 14001).into()];
+        let addresses = |text| addresses(text, LOOK_UP_TIMEOUT);
+        assert_eq!(addresses("127.0.0.1:14000, 127.0.0.1:14001").unwrap(), expected);
+        assert_eq!(addresses("127.0.0.1,127.0.0.1:14001").unwrap(), expected);
+        for text in ["", "127.0.0.1:14000,", "127.0.0.1:99999", "no host:1"] {
+            assert_eq!(addresses(text).unwrap_err().exit, Exit::Usage, "{text}");
+        }
+        let failure = addresses("name.invalid").unwrap_err();
+        assert_eq!(failure.exit, Exit::Unreachable);
+        assert!(failure.message.contains("name.invalid: "), "{}", failure.message);
+    }
+
+    #[test]
+    fn seconds_are_greater_than_zero() {
+        assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
+        for text in ["0", "-1", "NaN", "inf", "ten", ""] {
+            assert!(seconds(text).is_err(), "{text}");
+        }
+    }
+}
