@@ -42,6 +42,6 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<u8, F
 /// Returns the command that does the work. It takes the names of the classes.
 pub(crate) fn command(python: &Path) -> Command {
     let mut command = python_process::command(python);
-    command.args(python_process::arguments("concoord._check"));
+    command.args(python_process::arguments("concoord._tools.check"));
     command
 }

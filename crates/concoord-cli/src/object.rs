@@ -26,7 +26,7 @@ pub(crate) struct Options {
 }
 
 /// The module of the Python package that generates proxies.
-const GENERATE: &str = "concoord._generate";
+const GENERATE: &str = "concoord._tools.generate";
 
 pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
     let python = python::choose(options.python.as_deref(), installed.as_deref());

@@ -365,7 +365,7 @@ impl Client {
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, this) = (slf.py(), slf.get());
         if this.is_green {
-            let green = py.import("concoord._green")?;
+            let green = py.import("concoord._client.green")?;
             return green.call_method1("call", (slf, method, args, kwargs));
         }
         let prepared = this.prepare(None, method, args, kwargs)?;
@@ -416,7 +416,7 @@ impl Client {
         if self.thread.is_some() || !self.is_green {
             return Ok(self.thread);
         }
-        let caller: u64 = py.import("concoord._green")?.call_method0("caller")?.extract()?;
+        let caller: u64 = py.import("concoord._client.green")?.call_method0("caller")?.extract()?;
         Ok(Some(NOT_A_THREAD | caller))
     }
 
@@ -463,7 +463,7 @@ impl Client {
 
     fn argument_name(&self, method: &Bound<'_, PyString>, index: usize) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
-        let module = method.py().import("concoord._proxy").ok()?;
+        let module = method.py().import("concoord._client.proxy").ok()?;
         module.call_method1("argument_name", (proxy, method, index)).ok()?.extract().ok()?
     }
 }
@@ -474,7 +474,7 @@ fn is_green(py: Python<'_>) -> PyResult<bool> {
     if !modules.contains("gevent.monkey")? && !modules.contains("eventlet.patcher")? {
         return Ok(false);
     }
-    py.import("concoord._green")?.call_method0("is_patched")?.extract()
+    py.import("concoord._client.green")?.call_method0("is_patched")?.extract()
 }
 
 /// Runs `wait` without the interpreter lock. `wait` gets a function that returns true if a signal

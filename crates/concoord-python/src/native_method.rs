@@ -10,13 +10,13 @@
 //!
 //! # The path of `with lock:`
 //!
-//! 1. `_lock_proxy.py` declares `Holder.__enter__` with `@native`, which replaces it by a
+//! 1. `_client/lock_proxy.py` declares `Holder.__enter__` with `@native`, which replaces it by a
 //!    [`NativeMethod`].
 //! 2. `NativeMethod::__get__` binds it to the proxy ([`BoundNativeMethod`]).
 //!    `NativeMethod::__call__` chooses [`enter`] by the method's name.
 //! 3. [`enter`] looks up the object's method to acquire, such as `campaign` of an election, and
-//!    calls it with `Client::call_for_token` (`client.rs`). Under gevent and eventlet, `_green.py`
-//!    waits for the reply.
+//!    calls it with `Client::call_for_token` (`client.rs`). Under gevent and eventlet,
+//!    `_client/green.py` waits for the reply.
 //! 4. The session records the token in its ledger (`crates/concoord/src/session/ledger.rs`) before
 //!    `call_for_token` returns.
 //! 5. [`exit`] asks the ledger for the method that releases, and calls it in the same way.

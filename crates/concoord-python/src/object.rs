@@ -221,7 +221,7 @@ impl LocalObject {
     ) -> PyResult<Result<Value, Exception>> {
         let call = CallId { session: SESSION, sequence: number };
         self.call_ended.notify_all();
-        if py.import("sys")?.getattr("modules")?.contains("concoord._worker")? {
+        if py.import("sys")?.getattr("modules")?.contains("concoord._host.worker")? {
             let now = time_ms(py)?;
             self.give_up(now, call);
             let words = "the call has to wait, which is not possible inside a replicated object";

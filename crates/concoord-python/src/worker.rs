@@ -2,8 +2,8 @@
 //!
 //! The worker receives frames of [`ToWorker`] and sends frames of [`FromWorker`] over the socket
 //! that is its standard input. It ends when the replica closes the socket. The part in Python
-//! (imports, clock, forks) is `concoord._worker`. The worker does its work in one thread, because
-//! it forks to write snapshots.
+//! (imports, clock, forks) is `concoord._host.worker`. The worker does its work in one thread,
+//! because it forks to write snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSliceMut, PipeReader, Read, Write};

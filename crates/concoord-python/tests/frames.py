@@ -276,7 +276,7 @@ class WorkerProcess:
         environment = {**os.environ, "PYTHONPATH": str(folder)}
         with theirs:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "concoord._worker"],
+                [sys.executable, "-m", "concoord._host.worker"],
                 stdin=theirs,
                 stdout=subprocess.DEVNULL,
                 env=environment,

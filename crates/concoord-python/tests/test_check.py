@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from concoord._check import check, main
-from concoord._load import load_class
+from concoord._host.load import load_class
+from concoord._tools.check import check, main
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from concoord import aio
-from concoord._builtin_objects import interface_by_name
-from concoord._generate import main
-from concoord._later import AsyncProxy, BatchProxy, Call, Hub
-from concoord._proxy import Proxy, class_from
+from concoord._client.builtin_objects import interface_by_name
+from concoord._client.later import AsyncProxy, BatchProxy, Call, Hub
+from concoord._client.proxy import Proxy, class_from
+from concoord._tools.generate import main
 from concoord.exception import CallTimeoutError, UnreachableError
 from concoord.proxy.counter import Counter
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from concoord._generate import main
+from concoord._tools.generate import main
 
 HERE = Path(__file__).parent
 GOLDEN = HERE / "golden"
@@ -23,7 +23,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def generate(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "concoord._generate", *arguments]
+    command = [sys.executable, "-m", "concoord._tools.generate", *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
 

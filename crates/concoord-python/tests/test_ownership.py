@@ -14,7 +14,7 @@ from dev import until
 
 import concoord
 from concoord import aio, proxy
-from concoord._builtin_objects import RELEASE_METHODS
+from concoord._client.builtin_objects import RELEASE_METHODS
 from concoord.aio import ratelimiter as aio_ratelimiter
 from concoord.exception import ClosedError, LockLost
 from concoord.proxy.ratelimiter import RateLimiter

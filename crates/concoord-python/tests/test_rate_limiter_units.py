@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 import concoord
-from concoord import _waits
+from concoord._host import waits
 from concoord.exception import BlockingReturn, RateLimitedError
 from concoord.object.ratelimiter import RateLimiter
 
@@ -79,7 +79,7 @@ def test_higher_limit_grants_as_much_and_as_early_in_any_state(clock):
             assert high_wait <= low_wait + 1e-6 if low_wait else high_wait == 0, seed
             refusals += low_wait > 0
             if low_wait and rng.random() < 0.05:
-                command = _waits.Command(_waits.Client(1, 1), step, "acquire")
+                command = waits.Command(waits.Client(1, 1), step, "acquire")
                 with pytest.raises(BlockingReturn):
                     limiter.acquire("", *low, cost, _concoord_command=command)
     assert len(SEEDS) < refusals < len(SEEDS) * (STEPS - 1)

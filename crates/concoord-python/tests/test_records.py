@@ -146,7 +146,7 @@ def test_worker_creates_only_classes_that_its_modules_import(
         value: int
 
     with concoord.proxy_for(Booking)(concoord_cluster_of_bookings.address) as proxy:
-        # `concoord._worker` has imported this class, but the hosted module has not.
+        # `concoord._host.worker` has imported this class, but the hosted module has not.
         name, back = proxy.echo(concoord._interface.Parameter("a", 1, None, ""))
         assert name == "Row"
         assert type(back) is concoord._interface.Parameter

@@ -11,7 +11,7 @@ import frames
 import pytest
 from frames import CANCELLED, CallInfo, Parked, Raised, Refused, Woken, WorkerProcess, restore
 
-from concoord._waits import Waits
+from concoord._host.waits import Waits
 from concoord.exception import ObjectRemovedError
 
 if TYPE_CHECKING:

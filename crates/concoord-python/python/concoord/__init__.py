@@ -13,10 +13,8 @@ import os
 import sys
 from typing import Any
 
-from concoord._concoord import __version__, before_fork, close_all
-from concoord._later import AsyncProxy, BatchProxy
-from concoord._mark import readonly
-from concoord._proxy import (
+from concoord._client.later import AsyncProxy, BatchProxy
+from concoord._client.proxy import (
     Party,
     Proxy,
     ProxyType,
@@ -27,8 +25,10 @@ from concoord._proxy import (
     proxy_for,
     text,
 )
-from concoord._session import Session
-from concoord._waits import call_later, cancel_later, log_time, wake
+from concoord._client.session import Session
+from concoord._concoord import __version__, before_fork, close_all
+from concoord._host.waits import call_later, cancel_later, log_time, wake
+from concoord._mark import readonly
 
 __all__ = [
     "AsyncProxy",

@@ -3,7 +3,7 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Final, TypeAlias, final, overload
 
-from concoord._worker import Host
+from concoord._host.worker import Host
 
 __all__ = [
     "FINGERPRINT_BYTES_MAX",

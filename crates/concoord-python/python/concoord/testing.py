@@ -31,9 +31,9 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from concoord._findings import checking
+from concoord._client.proxy import Proxy
 from concoord._interface import module_name
-from concoord._proxy import Proxy
+from concoord._tools.findings import checking
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:

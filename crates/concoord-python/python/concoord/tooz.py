@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from tooz import coordination, locking, utils
 from tooz.coordination import Characteristics, CoordinatorResult
 
+from concoord._client.lock_proxy import native
 from concoord._concoord import Client
-from concoord._lock_proxy import native
 from concoord.exception import (
     CallTimeoutError,
     ConcoordError,

@@ -38,9 +38,9 @@ KEEP_SESSIONS = ("--session-timeout", "600")
 # workers claim to be that version, so that the data folders are tested there, too.
 CLAIM_VERSION = """
 import collections, sys, types
-from concoord import _fingerprint
+from concoord._host import fingerprint
 version = collections.namedtuple("Version", "major minor")(*{})
-_fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
+fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
 """
 
 

@@ -149,7 +149,7 @@ impl WorkerSpec {
     /// The worker for Python classes, with these interpreters.
     #[must_use]
     pub fn python(pythons: &[PathBuf], classes: Vec<String>) -> Self {
-        let arguments = crate::hosting::python_process::arguments("concoord._worker");
+        let arguments = crate::hosting::python_process::arguments("concoord._host.worker");
         let commands = pythons.iter().map(|python| [&[python.into()], &arguments[..]].concat());
         Self {
             classes,

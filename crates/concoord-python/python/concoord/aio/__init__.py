@@ -16,11 +16,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from concoord._aio import ConditionHolder, Holder, Proxy, Watch
-from concoord._builtin_objects import RELEASE_METHODS, interface_by_name, with_release_methods
+from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
+from concoord._client.builtin_objects import (
+    RELEASE_METHODS,
+    interface_by_name,
+    with_release_methods,
+)
+from concoord._client.pages import with_pages
+from concoord._client.proxy import class_from
 from concoord._interface import interface_of
-from concoord._pages import with_pages
-from concoord._proxy import class_from
 
 if TYPE_CHECKING:
     from concoord._interface import Interface

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from concoord import object as objects
-from concoord._aio import Holder, Proxy, Watch
+from concoord._client.aio import Holder, Proxy, Watch
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
 

@@ -6,15 +6,15 @@ import functools
 import time
 from typing import TYPE_CHECKING
 
-from concoord._aio import Proxy
+from concoord._client.aio import Proxy
 from concoord.object.ratelimiter import check_limit
 from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale, upgrade_advice
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from concoord._aio import Holder
-    from concoord._session import Session
+    from concoord._client.aio import Holder
+    from concoord._client.session import Session
 
 __all__ = ["RateLimiter"]
 

@@ -6,7 +6,7 @@ Python, such as `concoord.object.bank.Bank`.
 
 from typing import Any
 
-from concoord._builtin_objects import local_class
+from concoord._client.builtin_objects import local_class
 
 
 def __getattr__(name: str) -> Any:

@@ -32,7 +32,7 @@ import concoord
 from concoord.exception import BlockingReturn, RateLimitedError
 
 if TYPE_CHECKING:
-    from concoord._waits import Command
+    from concoord._host.waits import Command
 
 NS_PER_SECOND = 1_000_000_000
 

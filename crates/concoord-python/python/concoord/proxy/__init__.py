@@ -5,7 +5,7 @@ Each class also has a module, as in `concoord.proxy.lock.Lock`.
 
 from typing import Any
 
-from concoord._builtin_objects import proxy_class
+from concoord._client.builtin_objects import proxy_class
 
 
 def __getattr__(name: str) -> Any:

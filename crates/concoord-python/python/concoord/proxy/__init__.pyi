@@ -2,7 +2,7 @@
 
 from concoord import Proxy
 from concoord import object as objects
-from concoord._lock_proxy import Holder
+from concoord._client.lock_proxy import Holder
 
 class Counter(Proxy, objects.Counter): ...
 class AtomicLong(Proxy, objects.AtomicLong): ...

@@ -8,8 +8,8 @@ import shlex
 import time
 from typing import TYPE_CHECKING, Any
 
+from concoord._client.proxy import Proxy
 from concoord._concoord import Client
-from concoord._proxy import Proxy
 from concoord.exception import NoSuchMethodError
 from concoord.object.ratelimiter import check_limit
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._session import Session
+    from concoord._client.session import Session
 
 __all__ = ["RateLimiter"]
 

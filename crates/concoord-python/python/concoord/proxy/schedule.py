@@ -14,10 +14,10 @@ import zoneinfo
 from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any, NoReturn, overload
 
-from concoord import _cron
-from concoord._later import Call, hub
-from concoord._ownership import Ownership
-from concoord._proxy import Proxy
+from concoord._client import cron as _cron
+from concoord._client.later import Call, hub
+from concoord._client.ownership import Ownership
+from concoord._client.proxy import Proxy
 from concoord.exception import (
     CallTimeoutError,
     ClosedError,
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._client.session import Session
     from concoord._concoord import Client
-    from concoord._session import Session
 
 __all__ = ["Run", "Schedule"]
 

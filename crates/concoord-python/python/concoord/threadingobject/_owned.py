@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from concoord import _waits
+from concoord._host import waits
 from concoord.threadingobject._queue import Queue
 
 
@@ -15,7 +15,7 @@ class Owned(Queue):
 
     def _update_registration(self) -> None:
         """Register for the end of sessions while any session owns this."""
-        _waits.current().set_owned(self, self._is_owned())
+        waits.current().set_owned(self, self._is_owned())
 
     def _concoord_lost(self, session: int) -> None:
         """Release what a session owns. The worker calls this when the session ends."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, NoReturn
 
-from concoord import _waits
+from concoord._host import waits
 from concoord.exception import BlockingReturn
 
 if TYPE_CHECKING:
-    from concoord._waits import Command
+    from concoord._host.waits import Command
 
 
 class Queue:
@@ -25,7 +25,7 @@ class Queue:
         self.queue[command] = count
         # When the call is woken, it returns what the method would have returned without waiting.
         blocking = BlockingReturn(True)
-        blocking.__dict__[_waits.QUEUE] = self
+        blocking.__dict__[waits.QUEUE] = self
         raise blocking
 
     def _wake_next(self) -> tuple[Command, int] | None:
@@ -33,7 +33,7 @@ class Queue:
         while self.queue:
             command, count = self.queue.popitem(last=False)
             # A method may have caught the exception of `_wait`. Its call does not wait.
-            if _waits.wake(command):
+            if waits.wake(command):
                 return command, count
         return None
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from concoord.threadingobject._queue import Queue
 
 if TYPE_CHECKING:
-    from concoord._waits import Command
+    from concoord._host.waits import Command
 
 __all__ = ["DBarrier"]
 

@@ -8,7 +8,7 @@ from concoord.threadingobject._queue import Queue
 from concoord.threadingobject.drlock import DRLock
 
 if TYPE_CHECKING:
-    from concoord._waits import Client, Command
+    from concoord._host.waits import Client, Command
     from concoord.threadingobject.dlock import DLock
 
 __all__ = ["DCondition"]

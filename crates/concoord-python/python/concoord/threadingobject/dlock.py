@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from concoord import _waits
+from concoord._host import waits
 from concoord.threadingobject._owned import Owned
 
 if TYPE_CHECKING:
-    from concoord._waits import Client, Command
+    from concoord._host.waits import Client, Command
     from concoord.threadingobject.dcondition import DCondition
 
 __all__ = ["DLock"]
@@ -59,7 +59,7 @@ class DLock(Owned):
 
     def _enqueue_notified(self, command: Command, count: int, condition: DCondition) -> bool:
         """Add a call that was notified to the queue. Return False if it no longer waits."""
-        if not _waits.current().move(command, self):
+        if not waits.current().move(command, self):
             return False
         self.queue[command] = count
         self.notified[command] = condition

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from concoord.threadingobject.dlock import DLock
 
 if TYPE_CHECKING:
-    from concoord._waits import Client, Command
+    from concoord._host.waits import Client, Command
 
 __all__ = ["DRLock"]
 

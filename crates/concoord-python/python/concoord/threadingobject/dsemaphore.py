@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from concoord.threadingobject._owned import Owned
 
 if TYPE_CHECKING:
-    from concoord._waits import Client, Command
+    from concoord._host.waits import Client, Command
 
 __all__ = ["DSemaphore"]
 

@@ -12,6 +12,7 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -377,3 +378,6 @@ def wake(command: Command, value: Any = True, /) -> bool:
     of its `BlockingReturn`.
     """
     return _current.wake(command, value)
+
+
+keep_old_name(__name__)

@@ -8,10 +8,11 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._client.green import wait_for, wait_readable
+from concoord._client.ownership import closed_client
+from concoord._client.proxy import Proxy
 from concoord._concoord import Gather
-from concoord._green import wait_for, wait_readable
-from concoord._ownership import closed_client
-from concoord._proxy import Proxy
+from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -283,3 +284,6 @@ def _copy_outcome_to(pending: Pending) -> Any:
             pending.set_exception(error)
 
     return copy_outcome
+
+
+keep_old_name(__name__)

@@ -1,4 +1,4 @@
-"""Pickles a state for a worker with other code. `_by_name.py` explains why, and loads it."""
+"""Pickles a state for a worker with other code. `_host/by_name.py` explains why, and loads it."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import enum
 import functools
 from typing import TYPE_CHECKING, Any
 
-from concoord import _pickling
-from concoord._by_name import (
+from concoord._host import pickling
+from concoord._host.by_name import (
     Format,
     Names,
     load_export,
@@ -18,7 +18,13 @@ from concoord._by_name import (
     load_state,
     load_tuple,
 )
-from concoord._fields import fields_of, is_generated, is_hashed_by_fields, is_model, is_named_tuple
+from concoord._host.fields import (
+    fields_of,
+    is_generated,
+    is_hashed_by_fields,
+    is_model,
+    is_named_tuple,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,7 +50,7 @@ class Export:
 
     def dumps(self) -> bytes:
         """Return the pickle."""
-        return _pickling.dumps(self, reducer_override=self._reduce, persistent_id=self._note_keys)
+        return pickling.dumps(self, reducer_override=self._reduce, persistent_id=self._note_keys)
 
     def __reduce__(self) -> Any:
         """Pickle the state first."""
@@ -127,7 +133,7 @@ def _reduce_tuple(value: Any) -> Any:
 
 
 def _reduce_object(form: str, names: Names, value: Any) -> Any:
-    reduced = value.__reduce_ex__(_pickling.PROTOCOL)
+    reduced = value.__reduce_ex__(pickling.PROTOCOL)
     _, arguments, state, *_ = reduced
     if len(arguments) > 1:
         return reduced  # its `__new__` takes arguments, as that of `str` does

@@ -8,10 +8,24 @@ import itertools
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from concoord._client.ownership import (
+    Ownership,
+    closed_client,
+    earlier_token,
+    has_to_release,
+    held_token,
+)
+from concoord._client.proxy import (
+    DESCRIBE,
+    SESSION_ENDED,
+    WATCH,
+    check_arguments,
+    described,
+    parties,
+)
+from concoord._client.session import Session
 from concoord._concoord import Client, LoopCalls
-from concoord._ownership import Ownership, closed_client, earlier_token, has_to_release, held_token
-from concoord._proxy import DESCRIBE, SESSION_ENDED, WATCH, check_arguments, described, parties
-from concoord._session import Session
+from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
     LockLost,
@@ -25,7 +39,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._proxy import Party
+    from concoord._client.proxy import Party
 
 # The attributes that store the `LoopCalls` of an event loop and the number of a task. Each call
 # reads both, and a `WeakKeyDictionary` would take five times as long.
@@ -373,3 +387,6 @@ class ConditionHolder(Holder):
                 break
             await self._call("wait", remaining)
         return result
+
+
+keep_old_name(__name__)

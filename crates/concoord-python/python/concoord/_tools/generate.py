@@ -15,9 +15,9 @@ import typing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from concoord._client.source import Style, class_name, class_source
+from concoord._host.load import LoadError, load_class
 from concoord._interface import Interface, Method, interface_of
-from concoord._load import LoadError, load_class
-from concoord._source import Style, class_name, class_source
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -9,6 +9,7 @@ import weakref
 from typing import TYPE_CHECKING
 
 from concoord._concoord import Client
+from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -151,3 +152,6 @@ class _Listener:
         self._before = state
         with contextlib.suppress(Exception):
             self._callback(state)
+
+
+keep_old_name(__name__)

@@ -14,9 +14,9 @@ import pickle
 import struct
 from typing import TYPE_CHECKING, Any
 
-from concoord import _pickling, _version
-from concoord._export import Export
-from concoord._load import LoadError
+from concoord._host import pickling, version
+from concoord._host.export import Export
+from concoord._host.load import LoadError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -61,7 +61,7 @@ class ObjectSerializer:
         Otherwise the first snapshot would fail, perhaps hours later.
         """
         try:
-            value = _pickling.dumps(self.to_value(instance))
+            value = pickling.dumps(self.to_value(instance))
             self.from_value(pickle.loads(value))  # noqa: S301 - pickled here
         except Exception as error:
             part = SNAPSHOT if self._has_hooks else _unpicklable_part(instance, "self", set())
@@ -83,10 +83,10 @@ class StateSerializer:
 
     def dump(self, state: State) -> bytes:
         """Pickle the state for a checkpoint."""
-        if _version.current < _version.V2:
+        if version.current < version.V2:
             # A checkpoint reorders sets. So it must fail for a deep state if it fails on 2.0.
-            return pickle.dumps(self.to_value(state), _pickling.PROTOCOL)
-        return _pickling.dumps(self.to_value(state))
+            return pickle.dumps(self.to_value(state), pickling.PROTOCOL)
+        return pickling.dumps(self.to_value(state))
 
     def load(self, pickled: bytes) -> State:
         """Restore what `dump` returned."""
@@ -109,14 +109,14 @@ class StateSerializer:
         """
 
         def write(pipe: _Pipe) -> bool:
-            pickled = _pickling.dumps(self.to_value(state))
+            pickled = pickling.dumps(self.to_value(state))
             # Hide all existing objects from `gc.get_objects`.
             gc.disable()
             gc.freeze()
             restored = self.load(pickled)
             del pickled
             has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
-            pipe.write(_pickling.dumps(self.to_value(restored)))
+            pipe.write(pickling.dumps(self.to_value(restored)))
             return has_sets
 
         return _fork(write, to, status)
@@ -217,7 +217,7 @@ def _parts(value: Any) -> Iterator[tuple[str, Any]]:
 
 def _can_pickle(value: Any) -> bool:
     try:
-        pickle.loads(_pickling.dumps(value))  # noqa: S301 - pickled here
+        pickle.loads(pickling.dumps(value))  # noqa: S301 - pickled here
     except Exception:
         return False
     return True

@@ -8,11 +8,12 @@ import itertools
 import sys
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
 
+from concoord._client.ownership import Ownership, closed_client
+from concoord._client.session import Session
+from concoord._client.source import Style, class_name, class_source
 from concoord._concoord import Client
 from concoord._interface import CREATE, INIT, interface_of, parse_interface
-from concoord._ownership import Ownership, closed_client
-from concoord._session import Session
-from concoord._source import Style, class_name, class_source
+from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
     NoSuchMethodError,
@@ -25,8 +26,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._client.later import Batch
     from concoord._interface import Interface
-    from concoord._later import Batch
 
 WATCH = "__concoordwatch__"
 DESCRIBE = "__concoorddescribe__"
@@ -137,7 +138,7 @@ class Proxy:
         `FenceError`. The replicas check this when they run a call, so a delayed call can't take
         effect. The new proxy borrows the session of this one.
         """
-        from concoord._lock_proxy import client_and_token
+        from concoord._client.lock_proxy import client_and_token
 
         client, token = client_and_token(holder)
         guarded = type(self).__new__(type(self))
@@ -167,7 +168,7 @@ class Proxy:
 
         If the object's class has its own method `batch`, use `concoord.batch(proxy)` instead.
         """
-        from concoord._later import Batch
+        from concoord._client.later import Batch
 
         return Batch(self)
 
@@ -365,3 +366,6 @@ def _checked(proxy: object) -> Proxy:
         message = f"expected a proxy, not {type(proxy).__name__}"
         raise TypeError(message)
     return proxy
+
+
+keep_old_name(__name__)

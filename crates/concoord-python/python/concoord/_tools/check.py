@@ -1,7 +1,7 @@
 """The command `concoord check`: finds non-deterministic code, and state that can't be saved.
 
 The check reads the class and all definitions that it reaches, and applies the rules of
-`_check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
+`check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ import sys
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from concoord import _waits
-from concoord._check_rules import EFFECTS, FUNCTIONS, REMEDIES, assignments, faults
-from concoord._fingerprint import is_compared
-from concoord._load import LoadError, load_class
-from concoord._state import SNAPSHOT, ObjectSerializer, describe
+from concoord._host import waits
+from concoord._host.fingerprint import is_compared
+from concoord._host.load import LoadError, load_class
+from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
+from concoord._tools.check_rules import EFFECTS, FUNCTIONS, REMEDIES, assignments, faults
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -80,7 +80,7 @@ def check(cls: type) -> list[Finding]:
     # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
     # from writing a file or starting a thread.
     if not any(each.rule in EFFECTS for each in found):
-        with _waits.separate():
+        with waits.separate():
             found += _try_snapshot(program, cls)
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
 

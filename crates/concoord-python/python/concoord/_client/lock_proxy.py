@@ -10,10 +10,11 @@ import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
+from concoord._client.ownership import closed_client, earlier_token, has_to_release, held_token
+from concoord._client.proxy import Proxy
+from concoord._client.session import LostEvent, Session
 from concoord._concoord import NativeMethod
-from concoord._ownership import closed_client, earlier_token, has_to_release, held_token
-from concoord._proxy import Proxy
-from concoord._session import LostEvent, Session
+from concoord._old_names import keep_old_name
 from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:
@@ -130,3 +131,6 @@ def client_and_token(holder: object) -> tuple[Client, int]:
         message = f"guarded_by expects the proxy of a lock, not {type(holder).__name__}"
         raise TypeError(message)
     return holder._client, holder.token  # noqa: SLF001
+
+
+keep_old_name(__name__)

@@ -13,13 +13,13 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord import _aio, _proxy
-from concoord._state import RESTORE, SNAPSHOT
+from concoord._client import aio, proxy
+from concoord._host.state import RESTORE, SNAPSHOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from concoord._check import Program
+    from concoord._tools.check import Program
 
 REMEDIES = {
     "host": "Get the value in the client, and pass it as an argument.",
@@ -136,7 +136,7 @@ def _is_proxy(name: str) -> bool:
             value = pkgutil.resolve_name(name)
     # Not `isinstance`, which would run the code of lazy objects.
     cls = value if issubclass(type(value), type) else type(value)
-    return issubclass(cls, (_proxy.Proxy, _aio.Proxy)) and module != "concoord"
+    return issubclass(cls, (proxy.Proxy, aio.Proxy)) and module != "concoord"
 
 
 def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:

@@ -3,7 +3,7 @@
 Pickle stores named tuples and some dataclasses by position, and enums by value. After an edit of
 such a class, the values would land in other fields. So an upgrade has these steps:
 
-1. The old worker pickles the state together with the names of the fields (`_export.py`).
+1. The old worker pickles the state together with the names of the fields (`_host/export.py`).
 2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
 3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
@@ -26,10 +26,10 @@ import inspect
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord import _pickling
-from concoord._determinism import draws
-from concoord._fields import fields_of, is_generated, is_hashed_by_fields, is_model
-from concoord._migration import MIGRATE, MigrationError
+from concoord._host import pickling
+from concoord._host.determinism import draws
+from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, is_model
+from concoord._host.migration import MIGRATE, MigrationError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ def check(state: Callable[[], Any]) -> None:
 
     if findings.changes or findings.stand_ins:
         # Pickle visits exactly the objects that are stored.
-        _pickling.dumps(state(), reducer_override=visit)
+        pickling.dumps(state(), reducer_override=visit)
 
 
 def load_export(

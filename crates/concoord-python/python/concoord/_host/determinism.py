@@ -24,8 +24,9 @@ import time as time_module
 import uuid as uuid_module
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from concoord import _version
 from concoord._concoord import Worker
+from concoord._host import version as _version
+from concoord._old_names import keep_old_name
 from concoord.exception import NonDeterministicError
 
 if TYPE_CHECKING:
@@ -361,3 +362,6 @@ def _guard_thread(start: Any) -> Any:
         return start(*args, **kwargs)
 
     return guarded
+
+
+keep_old_name(__name__)

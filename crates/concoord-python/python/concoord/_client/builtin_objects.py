@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from concoord._client.lock_proxy import Holder, native
+from concoord._client.pages import with_pages
+from concoord._client.proxy import Proxy, class_from
+from concoord._client.source import class_name
 from concoord._concoord import LocalObject, builtin_interface
 from concoord._interface import INIT, parse_interface
-from concoord._lock_proxy import Holder, native
-from concoord._pages import with_pages
-from concoord._proxy import Proxy, class_from
-from concoord._source import class_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable

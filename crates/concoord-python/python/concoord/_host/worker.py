@@ -16,16 +16,19 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from concoord import _by_name, _determinism, _pickling, _traceback, _version, _waits
+from concoord import _traceback
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._determinism import Code
-from concoord._fingerprint import fingerprint, imported_since, references
-from concoord._importer import Importer
+from concoord._host import by_name, determinism, pickling
+from concoord._host import version as _version
+from concoord._host import waits as _waits
+from concoord._host.determinism import Code
+from concoord._host.fingerprint import fingerprint, imported_since, references
+from concoord._host.importer import Importer
+from concoord._host.load import LoadError, add_current_folder, load_class
+from concoord._host.migration import MigrationError, check_attributes, check_waits, migrate
+from concoord._host.state import ObjectSerializer, State, StateSerializer, describe
 from concoord._interface import COMMAND, CREATE, INIT, callables_of, interface_of, wants_command
-from concoord._load import LoadError, add_current_folder, load_class
-from concoord._migration import MigrationError, check_attributes, check_waits, migrate
 from concoord._records import find_only_in
-from concoord._state import ObjectSerializer, State, StateSerializer, describe
 from concoord.exception import (
     BlockingReturn,
     NonDeterministicError,
@@ -36,7 +39,7 @@ from concoord.exception import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._waits import Timer
+    from concoord._host.waits import Timer
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
@@ -69,11 +72,11 @@ class HostedClass:
 
     def create(self) -> Any:
         """Create an object in its initial state, as before the first log entry."""
-        _determinism.begin(0, 0)
+        determinism.begin(0, 0)
         try:
             return self.cls()
         finally:
-            _determinism.end()
+            determinism.end()
 
     def create_separate(self) -> Any:
         """Create an object that is not part of the state, or not yet."""
@@ -83,8 +86,8 @@ class HostedClass:
     def digest(self, instance: Any) -> bytes:
         """Return a digest of the state of an object."""
         # A deep state is pickled by a thread.
-        with _determinism.unguarded():
-            return hashlib.sha256(_pickling.dumps(self.serializer.to_value(instance))).digest()
+        with determinism.unguarded():
+            return hashlib.sha256(pickling.dumps(self.serializer.to_value(instance))).digest()
 
 
 class Host:
@@ -92,9 +95,9 @@ class Host:
 
     def __init__(self) -> None:
         """Start without objects."""
-        _determinism.install()
-        self._draws = _determinism.draws
-        self.end = _determinism.end
+        determinism.install()
+        self._draws = determinism.draws
+        self.end = determinism.end
         self._classes: dict[str, HostedClass] = {}
         self._objects: dict[Key, Any] = {}
         self._methods: dict[Key, dict[str, Any]] = {}
@@ -112,9 +115,9 @@ class Host:
         importer = Importer(names, sources)
         sys.meta_path.insert(0, importer)
         before = frozenset(sys.modules)
-        _determinism.begin(0, 0)
-        _determinism.end()
-        with _determinism.loading(Code.NEW if sources is None else Code.STORED):
+        determinism.begin(0, 0)
+        determinism.end()
+        with determinism.loading(Code.NEW if sources is None else Code.STORED):
             for name in names:
                 self._add_class(name, load_class(name, is_local=sources is None))
         classes = [self._classes[name] for name in dict.fromkeys(names)]
@@ -167,7 +170,7 @@ class Host:
 
         If the first step of the entry is skipped, no timer fires (see `Waits.begin`).
         """
-        _determinism.begin(index, time_ms)
+        determinism.begin(index, time_ms)
         waits = _waits.current()
         for timer in waits.begin(index, clock_ms, skips_first):
             waits.key = timer.key
@@ -177,7 +180,7 @@ class Host:
 
     def begin_read(self, time_ms: int, /) -> None:
         """Begin calls that only read. `time_ms` is the time of the state that they read."""
-        _determinism.begin_read(time_ms)
+        determinism.begin_read(time_ms)
         waits = _waits.current()
         waits.step, waits.key = None, None
 
@@ -265,8 +268,8 @@ class Host:
         upgrade, time_ms, clock_ms = migration
         if _version.current >= _version.V2:
             # The defaults of new fields may use the time and random numbers.
-            _determinism.begin(upgrade, time_ms)
-            _determinism.end()
+            determinism.begin(upgrade, time_ms)
+            determinism.end()
             self._draws.step = ("loading",)
         try:
             self.restore(pipe)
@@ -280,14 +283,14 @@ class Host:
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
         waits = _waits.current()
         waits.clock = clock_ms
-        _determinism.begin(upgrade, time_ms)
+        determinism.begin(upgrade, time_ms)
         for key, instance in self._objects.items():
             waits.key, self._draws.step = key, ("migration", key)
             migrate(instance, key[1])
         waits.key, self._draws.step = None, ("defaults",)
-        _by_name.set_defaults()
-        _determinism.end()
-        _by_name.check(lambda: self._states.to_value(self._state()))
+        by_name.set_defaults()
+        determinism.end()
+        by_name.check(lambda: self._states.to_value(self._state()))
         for key, instance in self._objects.items():
             check_attributes(instance, samples[key[0]])
         check_waits(waits, self._objects, can_wake=self.passes_commands)

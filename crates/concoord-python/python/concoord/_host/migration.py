@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from concoord import _traceback
 
 if TYPE_CHECKING:
-    from concoord._waits import Waits
+    from concoord._host.waits import Waits
 
 MIGRATE = "__concoord_migrate__"
 

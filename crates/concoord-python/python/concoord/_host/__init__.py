@@ -1,0 +1,1 @@
+"""The worker: what runs in the process that hosts Python classes for a replica."""
