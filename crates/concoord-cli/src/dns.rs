@@ -6,9 +6,9 @@ use concoord_dns::{Zone, parse_domain};
 use concoord_protocol::view::{Member, View};
 
 use super::cluster_options::ClusterOptions;
+use super::dns_options::{DNS_TTL, ttl};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::say;
-use super::replica::{DNS_TTL, ttl};
 use super::status::{first, reason};
 
 /// How long each replica may take to send its status.

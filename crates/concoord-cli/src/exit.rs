@@ -70,6 +70,13 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// A subcommand or an option needs a Cargo feature that this build lacks.
+    pub(crate) fn lacks_feature(what: &str, feature: &str) -> Self {
+        Self::usage(format!(
+            "`{what}` is not part of this build: build with `--features {feature}`"
+        ))
+    }
+
     pub(crate) fn new(exit: Exit, message: impl fmt::Display) -> Self {
         Self { exit, message: message.to_string() }
     }

@@ -10,10 +10,15 @@ mod call;
 mod check;
 mod client_errors;
 mod cluster_options;
+#[cfg(feature = "gateway")]
 mod dev;
+#[cfg(feature = "dns")]
 mod dns;
+#[cfg(feature = "dns")]
+mod dns_options;
 mod exit;
 mod force_solo;
+#[cfg(feature = "gateway")]
 mod gateway;
 mod holders;
 mod key;
@@ -29,6 +34,7 @@ mod python;
 mod rebuild;
 mod replica;
 mod replica_connection;
+#[cfg(feature = "route53")]
 mod route53_keys;
 mod runtime;
 mod signals;
@@ -45,6 +51,15 @@ use clap::{CommandFactory, Parser, Subcommand};
 use concoord_auth::contains_secret;
 use exit::{EXIT_CODES, Failure};
 use output::note;
+
+/// The subcommands that a build may lack, each with its Cargo feature.
+const OPTIONAL_COMMANDS: [(&str, &str); 5] = [
+    ("dev", "gateway"),
+    ("dns", "dns"),
+    ("gateway", "gateway"),
+    ("route53id", "route53"),
+    ("route53key", "route53"),
+];
 
 #[derive(Debug, Parser)]
 #[command(
@@ -68,6 +83,7 @@ struct Program {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Try it out: three replicas and a console on this host, until Ctrl-C
+    #[cfg(feature = "gateway")]
     Dev(dev::Options),
     /// Start a replica of an object
     Replica(Box<replica::Options>),
@@ -78,6 +94,7 @@ enum Command {
     /// Continue a cluster with one replica if the others will never return
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
+    #[cfg(feature = "gateway")]
     Gateway(gateway::Options),
     /// Call a method of the object
     Call(call::Options),
@@ -110,12 +127,15 @@ enum Command {
     Rebuild(rebuild::Options),
     /// Store the AWS access key id that replicas use for Route 53
     #[command(name = "route53id")]
+    #[cfg(feature = "route53")]
     Route53Id(route53_keys::Id),
     /// Store the AWS secret access key that replicas use for Route 53
     #[command(name = "route53key")]
+    #[cfg(feature = "route53")]
     Route53Key(route53_keys::Key),
     /// Print the DNS records of a cluster
     #[command(subcommand)]
+    #[cfg(feature = "dns")]
     Dns(dns::Command),
     /// Print the shell completions
     Completions {
@@ -140,20 +160,27 @@ where
         );
         return exit::Exit::Usage as u8;
     }
-    match Program::try_parse_from(&arguments) {
-        Ok(program) => match run(program, arguments.first(), python) {
-            Ok(code) => code,
-            Err(failure) => {
-                note(format!("concoord: {}", failure.message));
-                failure.exit as u8
-            }
-        },
-        Err(error) => {
-            // Printing fails if the reader has closed its end. This is not an error.
-            drop(error.print());
-            u8::try_from(error.exit_code()).unwrap_or(exit::Exit::Failed as u8)
+    let result = match Program::try_parse_from(&arguments) {
+        Ok(program) => run(program, arguments.first(), python),
+        Err(error) => explain(&error, arguments.get(1)),
+    };
+    result.unwrap_or_else(|failure| {
+        note(format!("concoord: {}", failure.message));
+        failure.exit as u8
+    })
+}
+
+/// Prints the help, or why a command line is invalid. Returns the exit code.
+fn explain(error: &clap::Error, subcommand: Option<&OsString>) -> Result<u8, Failure> {
+    for (name, feature) in OPTIONAL_COMMANDS {
+        let is_given = subcommand.is_some_and(|given| given.eq_ignore_ascii_case(name));
+        if is_given && Program::command().find_subcommand(name).is_none() {
+            return Err(Failure::lacks_feature(name, feature));
         }
     }
+    // Printing fails if the reader has closed its end. This is not an error.
+    drop(error.print());
+    Ok(u8::try_from(error.exit_code()).unwrap_or(exit::Exit::Failed as u8))
 }
 
 fn run(
@@ -168,7 +195,9 @@ fn run(
         Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),
         Some(Command::Supervise(options)) => return supervise::run(&options),
         Some(Command::Check(options)) => return check::run(&options, python),
+        #[cfg(feature = "gateway")]
         Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
+        #[cfg(feature = "gateway")]
         Some(Command::Gateway(options)) => gateway::run(&options),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
@@ -184,8 +213,11 @@ fn run(
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
         Some(Command::Logger(options)) => logger::run(&options),
         Some(Command::Rebuild(options)) => rebuild::run(&options),
+        #[cfg(feature = "route53")]
         Some(Command::Route53Id(options)) => route53_keys::store_id(&options),
+        #[cfg(feature = "route53")]
         Some(Command::Route53Key(options)) => route53_keys::store_key(&options),
+        #[cfg(feature = "dns")]
         Some(Command::Dns(command)) => dns::run(&command),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();

@@ -3,20 +3,17 @@
 use std::cell::Cell;
 use std::env;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::builder::RangedI64ValueParser;
 use concoord::tokio::Client;
 use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
 use concoord_core::builtin;
-use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_protocol::address::Address;
-use concoord_route53::Route53Spec;
 use concoord_server::RunError;
 use concoord_server::net::own_address::local_address;
 use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
@@ -27,8 +24,10 @@ use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use super::address_options::{AddressOptions, host_address};
+use super::address_options::AddressOptions;
 use super::cluster_options::{KeyOption, with_key};
+#[cfg(feature = "dns")]
+use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
 use super::parse::seconds;
@@ -47,9 +46,6 @@ const SIMILARITY_MIN: f64 = 0.85;
 
 /// Timeout for the test connection to a member, and for looking up its name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Timeout for looking up the domain of `-n`, and for connecting to each of its addresses.
-const DOMAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -117,38 +113,9 @@ pub(crate) struct Options {
     /// What proves, in a cluster of two replicas, that the other one is dead [default: process]
     #[arg(long, value_enum, value_name = "PROOF")]
     peer_death: Option<PeerDeath>,
-    /// Domain under which clients find the replicas; this replica answers DNS queries for it
-    #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
-    domainname: Option<String>,
-    /// Update the records of the domain in Amazon Route 53, instead of answering DNS queries
-    #[arg(short, long, requires = "domainname")]
-    route53: bool,
-    /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
-    #[arg(long, value_name = "ID", requires = "route53")]
-    hosted_zone: Option<String>,
-    /// Seconds that resolvers may cache the records [default: 5]
-    #[arg(long, value_name = "SECONDS", requires = "domainname", value_parser = ttl())]
-    dns_ttl: Option<u32>,
-    /// Address for DNS queries, or several separated by commas [default: that of the replica]
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        requires = "domainname",
-        conflicts_with = "route53",
-        value_delimiter = ','
-    )]
-    dns_addr: Vec<IpAddr>,
-    /// Port for DNS queries [default: 53]
-    #[arg(long, value_name = "PORT", requires = "domainname", conflicts_with = "route53", value_parser = clap::value_parser!(u16).range(1..))]
-    dns_port: Option<u16>,
-}
-
-/// How long resolvers may cache a record, in seconds. It is short, because members change.
-pub(crate) const DNS_TTL: u32 = 5;
-
-/// Parses a time to live: at most one day.
-pub(crate) fn ttl() -> RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(1..=86_400)
+    #[cfg(feature = "dns")]
+    #[command(flatten)]
+    dns: DnsOptions,
 }
 
 /// What proves that a peer is dead.
@@ -170,8 +137,10 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     options.parent.map(end_with_parent).transpose()?;
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
-    let boot_text =
-        options.boot.clone().or_else(|| running_cluster(options).filter(|_| backup.is_none()));
+    let boot_text = options.boot.clone();
+    #[cfg(feature = "dns")]
+    let boot_text = boot_text
+        .or_else(|| options.dns.running_cluster(&options.key).filter(|_| backup.is_none()));
     let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
     let key_file = key_file(options, boot.as_ref())?;
     let (listener, address) = options.address.listen(boot.as_ref())?;
@@ -192,13 +161,8 @@ pub(crate) fn run(
     config.restore = backup;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
     config.key_file = key_file;
-    if let Some(domain) = options.domainname.clone().filter(|_| !options.route53) {
-        let own = Some(listening)
-            .filter(|it| !it.ip().is_unspecified())
-            .or_else(|| local_address(&config.advertise));
-        config.dns =
-            Some(name_server(options, domain, own.map_or_else(host_address, |own| own.ip()))?);
-    }
+    #[cfg(feature = "dns")]
+    options.dns.configure(&mut config, listening)?;
     // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
     // member, and would then create no cluster.
     let is_new = config
@@ -225,17 +189,6 @@ fn end_with_parent(parent: i32) -> Result<(), Failure> {
         return Err(Failure::failed("the parent process has ended"));
     }
     Ok(())
-}
-
-/// Returns the domain of `-n`, if a cluster with the same key answers there. A replica without `-b`
-/// then joins that cluster. Otherwise a restart at a new address would create a second cluster
-/// under the same domain.
-fn running_cluster(options: &Options) -> Option<String> {
-    let domain = options.domainname.clone()?;
-    ReplicaConnection::open(&with_key(&domain, &options.key.credentials().path()), DOMAIN_TIMEOUT)
-        .ok()?;
-    note(format!("A cluster already runs at {domain}, so this replica does not create one."));
-    Some(domain)
 }
 
 /// Asks the cluster for the class of its default object, until a member answers.
@@ -433,16 +386,6 @@ async fn report_waiting(
     std::future::pending::<()>().await;
 }
 
-/// Opens the sockets of the name server and returns its settings.
-fn name_server(options: &Options, domain: String, own: IpAddr) -> Result<DnsSpec, Failure> {
-    // Not all addresses of the host: its own resolver may use the port on one of them.
-    let ips = if options.dns_addr.is_empty() { &[own][..] } else { &options.dns_addr };
-    let port = options.dns_port.unwrap_or(PORT);
-    let sockets =
-        DnsSockets::open(ips, port, &domain).map_err(|error| Failure::new(Exit::Bind, error))?;
-    Ok(DnsSpec { domain, ttl: options.dns_ttl.unwrap_or(DNS_TTL), sockets })
-}
-
 fn configure(
     options: &Options,
     address: Address,
@@ -472,13 +415,6 @@ fn configure(
     config.learner = options.learner;
     config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
-    if let Some(domain) = options.domainname.clone().filter(|_| options.route53) {
-        config.route53 = Some(Route53Spec {
-            domain,
-            hosted_zone: options.hosted_zone.clone(),
-            ttl: options.dns_ttl.unwrap_or(DNS_TTL),
-        });
-    }
     config
 }
 

@@ -1,10 +1,16 @@
 //! A running replica: its configuration, the task that drives it, and how other tasks reach it.
 
 pub mod config;
+#[cfg(feature = "dns")]
 pub(crate) mod dns_publishers;
 pub(crate) mod driver;
 pub(crate) mod inbox;
+#[cfg(not(feature = "dns"))]
+pub(crate) mod no_dns;
 pub(crate) mod process_watch;
 pub(crate) mod replica_handle;
 pub(crate) mod run_error;
 pub(crate) mod test_clock;
+
+#[cfg(not(feature = "dns"))]
+pub(crate) use self::no_dns as dns_publishers;

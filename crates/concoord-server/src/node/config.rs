@@ -72,8 +72,10 @@ pub struct ReplicaConfig {
     /// if it ran on another host.
     pub hides_process: bool,
     /// The name server of this replica, if it has one.
+    #[cfg(feature = "dns")]
     pub dns: Option<concoord_dns::DnsSpec>,
     /// The records in Amazon Route 53 that this replica updates, if any.
+    #[cfg(feature = "route53")]
     pub route53: Option<concoord_route53::Route53Spec>,
 }
 
@@ -191,7 +193,9 @@ impl ReplicaConfig {
             learner: false,
             refused_is_dead: false,
             hides_process: false,
+            #[cfg(feature = "dns")]
             dns: None,
+            #[cfg(feature = "route53")]
             route53: None,
         }
     }

@@ -43,6 +43,7 @@ impl DnsPublishers {
             domain = Some(spec.domain.clone());
             statuses.push(concoord_dns::start(spec, cluster.subscribe())?);
         }
+        #[cfg(feature = "route53")]
         if let Some(spec) = config.route53.take() {
             statuses.push(concoord_route53::start(spec, cluster.subscribe())?);
         }

@@ -1,0 +1,97 @@
+//! The options with which a replica publishes the addresses of its cluster under a domain.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use clap::builder::RangedI64ValueParser;
+use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
+use concoord_server::ReplicaConfig;
+use concoord_server::net::own_address::local_address;
+
+use super::address_options::host_address;
+use super::cluster_options::{KeyOption, with_key};
+use super::exit::{Exit, Failure};
+use super::output::note;
+use super::replica_connection::ReplicaConnection;
+
+/// Timeout for looking up the domain of `-n`, and for connecting to each of its addresses.
+const DOMAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DnsOptions {
+    /// Domain under which clients find the replicas; this replica answers DNS queries for it
+    #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
+    domainname: Option<String>,
+    /// Update the records of the domain in Amazon Route 53, instead of answering DNS queries
+    #[arg(short, long, requires = "domainname")]
+    route53: bool,
+    /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
+    #[arg(long, value_name = "ID", requires = "route53")]
+    hosted_zone: Option<String>,
+    /// Seconds that resolvers may cache the records [default: 5]
+    #[arg(long, value_name = "SECONDS", requires = "domainname", value_parser = ttl())]
+    dns_ttl: Option<u32>,
+    /// Address for DNS queries, or several separated by commas [default: that of the replica]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        requires = "domainname",
+        conflicts_with = "route53",
+        value_delimiter = ','
+    )]
+    dns_addr: Vec<IpAddr>,
+    /// Port for DNS queries [default: 53]
+    #[arg(long, value_name = "PORT", requires = "domainname", conflicts_with = "route53", value_parser = clap::value_parser!(u16).range(1..))]
+    dns_port: Option<u16>,
+}
+
+/// How long resolvers may cache a record, in seconds. It is short, because members change.
+pub(crate) const DNS_TTL: u32 = 5;
+
+/// Parses a time to live: at most one day.
+pub(crate) fn ttl() -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=86_400)
+}
+
+impl DnsOptions {
+    /// Returns the domain of `-n`, if a cluster with the same key answers there. A replica without
+    /// `-b` then joins that cluster. Otherwise a restart at a new address would create a second
+    /// cluster under the same domain.
+    pub(crate) fn running_cluster(&self, key: &KeyOption) -> Option<String> {
+        let domain = self.domainname.clone()?;
+        ReplicaConnection::open(&with_key(&domain, &key.credentials().path()), DOMAIN_TIMEOUT)
+            .ok()?;
+        note(format!("A cluster already runs at {domain}, so this replica does not create one."));
+        Some(domain)
+    }
+
+    /// Adds the name server or Route 53 to the configuration of a replica that is `listening` there.
+    pub(crate) fn configure(
+        &self,
+        config: &mut ReplicaConfig,
+        listening: SocketAddr,
+    ) -> Result<(), Failure> {
+        let Some(domain) = self.domainname.clone() else { return Ok(()) };
+        let ttl = self.dns_ttl.unwrap_or(DNS_TTL);
+        if self.route53 {
+            #[cfg(not(feature = "route53"))]
+            return Err(Failure::lacks_feature("--route53", "route53"));
+            #[cfg(feature = "route53")]
+            {
+                let hosted_zone = self.hosted_zone.clone();
+                config.route53 = Some(concoord_route53::Route53Spec { domain, hosted_zone, ttl });
+                return Ok(());
+            }
+        }
+        let own = Some(listening)
+            .filter(|it| !it.ip().is_unspecified())
+            .or_else(|| local_address(&config.advertise))
+            .map_or_else(host_address, |own| own.ip());
+        // Not all addresses of the host: its own resolver may use the port on one of them.
+        let ips = if self.dns_addr.is_empty() { &[own][..] } else { &self.dns_addr };
+        let sockets = DnsSockets::open(ips, self.dns_port.unwrap_or(PORT), &domain)
+            .map_err(|error| Failure::new(Exit::Bind, error))?;
+        config.dns = Some(DnsSpec { domain, ttl, sockets });
+        Ok(())
+    }
+}
