@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Guard, Interface, ObjectName, Value};
+use concoord::{Arguments, CallOptions, Guard, ObjectName, Value};
 use concoord_json::AsJson;
-use concoord_protocol::builtin;
+use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::operation::Operation;
 use hyper::http::request::Parts;
@@ -60,8 +60,9 @@ impl HttpCall {
             concoord_json::arguments(text).map_err(|it| ProblemKind::BadRequest.with(it))?;
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };
         Ok(Self {
-            needs_session: always_needs_session(&object, method)
-                || is_ephemeral(interface, method, &arguments),
+            needs_session: builtin::declarations()
+                .get(&object.class)
+                .is_some_and(|it| needs_session(it, method, &arguments)),
             options: CallOptions {
                 object: Some(object),
                 guard: guard.map(|text| parse_guard(&text, classes)).transpose()?,
@@ -111,26 +112,18 @@ impl HttpCall {
     }
 }
 
-/// Whether each call of this method acquires or releases something that belongs to its session.
-pub(crate) fn always_needs_session(object: &ObjectName, method: &str) -> bool {
-    concoord::acquires(object, method)
-        || matches!(
-            (object.class.as_str(), method),
-            (builtin::LOCKING_QUEUE, "get")
-                | (builtin::MEMBERSHIP, "join")
-                | (builtin::LOCK | builtin::RLOCK, "release")
-        )
-}
-
-/// Whether the call creates an entry of a `Map` that ends with its session.
-fn is_ephemeral(interface: &Interface, method: &str, arguments: &Arguments) -> bool {
-    let Some(method) = interface.method(method).filter(|_| interface.class == builtin::MAP) else {
-        return false;
-    };
-    let bound = method.bind("", arguments).unwrap_or_default();
-    method.parameters.iter().zip(bound).any(|(parameter, value)| {
-        parameter.name == "ephemeral" && value.is_some_and(|value| *value != Value::Bool(false))
-    })
+/// Whether the call acquires or releases something that belongs to its session.
+fn needs_session(declaration: &Declaration, method: &str, arguments: &Arguments) -> bool {
+    match declaration.session_rule(method) {
+        SessionRule::Never => false,
+        SessionRule::Always => true,
+        SessionRule::If(name) => declaration.interface().method(method).is_some_and(|method| {
+            let bound = method.bind("", arguments).unwrap_or_default();
+            method.parameters.iter().zip(bound).any(|(parameter, value)| {
+                parameter.name == name && value.is_some_and(|value| *value != Value::Bool(false))
+            })
+        }),
+    }
 }
 
 /// Parses `CLASS/NAME/TOKEN`. The name may contain slashes.
@@ -143,4 +136,50 @@ fn parse_guard(text: &str, classes: &Classes) -> Result<Guard, Problem> {
         return Ok(Guard { object: ObjectName { class, name: name.into() }, token });
     }
     Err(ProblemKind::BadRequest.with("write guard=CLASS/NAME/TOKEN, such as guard=Lock/deploy/7"))
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::builtin::Declarations;
+
+    use super::*;
+
+    #[test]
+    fn declaration_says_which_calls_need_a_session() {
+        let declarations = Declarations::new(
+            r#"
+class Hotel:
+    @_acquires("check_out")
+    @_call
+    def check_in(self) -> bool: ...
+    @_needs_session
+    @_releases(by="session")
+    @_call
+    def check_out(self) -> None: ...
+    @_leases(release="bring_back")
+    @_call
+    def borrow(self) -> tuple[int, Any]: ...
+    @_takes(put_back="restock")
+    @_call
+    def buy(self) -> Any: ...
+    @_needs_session_if("for_stay")
+    @_call
+    def order(self, count: int = 1, for_stay: bool = False) -> None: ...
+"#,
+        );
+        let hotel = declarations.get("concoord.object.hotel.Hotel").unwrap();
+        for (method, arguments, expected) in [
+            ("check_in", "[]", true),
+            ("check_out", "[]", true),
+            ("borrow", "[]", true),
+            ("buy", "[]", false),
+            ("order", "[2]", false),
+            ("order", "[2, false]", false),
+            ("order", "[2, true]", true),
+            ("order", r#"{"for_stay": true}"#, true),
+        ] {
+            let parsed = concoord_json::arguments(arguments).unwrap();
+            assert_eq!(needs_session(hotel, method, &parsed), expected, "{method} {arguments}");
+        }
+    }
 }

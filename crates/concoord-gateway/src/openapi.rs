@@ -1,10 +1,10 @@
 //! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
 
-use concoord::{Interface, Method, ObjectName, Parameter, ParameterKind};
+use concoord::{Interface, Method, Parameter, ParameterKind};
+use concoord_protocol::builtin::{self, Role, SessionRule};
 use concoord_protocol::interface::is_callable;
 use serde_json::{Map, Value as Json, json};
 
-use crate::calls::always_needs_session;
 use crate::tokens::Classes;
 
 /// Maximum depth of an annotation that is translated. Deeper parts allow any value.
@@ -30,12 +30,13 @@ pub(crate) fn document(classes: &Classes) -> Json {
 }
 
 fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
-    let object = ObjectName { class: interface.class.clone(), name: String::new() };
-    let session =
-        if always_needs_session(&object, &method.name) { "requiredSession" } else { "session" };
+    let declaration = builtin::declarations().get(&interface.class);
+    let rule = declaration.map(|it| it.session_rule(&method.name));
+    let role = declaration.and_then(|it| it.role(&method.name));
+    let session = if rule == Some(SessionRule::Always) { "requiredSession" } else { "session" };
     // The annotation says `bool`, but the method returns a fencing token. Only Python's proxies
     // turn the token into `True`.
-    let result = if concoord::acquires(&object, &method.name) {
+    let result = if let Some(Role::Acquires { .. }) = role {
         json!({ "type": ["integer", "boolean"], "description": "The fencing token, or false." })
     } else {
         schema(&method.returns, 0)

@@ -1,34 +1,26 @@
-//! The names and interfaces of the built-in classes. `builtin/built_in.pyi` declares them, and the
-//! core implements them.
+//! The declarations of the built-in classes: their interfaces, and the roles of their methods.
+//! `builtin/built_in.pyi` declares them, and the core implements them.
 
+mod declaration;
+mod role;
 mod stubs;
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use self::stubs::read_classes;
+pub use self::declaration::{Declaration, Declarations};
+pub use self::role::{Owner, Role, SessionRule};
 use crate::interface::Interface;
+
+// The classes for which the Rust client has a `ResourceKind`. A new class needs no constant here.
 
 /// The class `BoundedSemaphore`.
 pub const BOUNDED_SEMAPHORE: &str = "concoord.object.boundedsemaphore.BoundedSemaphore";
 /// The class `Condition`.
 pub const CONDITION: &str = "concoord.object.condition.Condition";
-/// The class `DelayQueue`.
-pub const DELAY_QUEUE: &str = "concoord.object.delayqueue.DelayQueue";
 /// The class `Election`.
 pub const ELECTION: &str = "concoord.object.election.Election";
 /// The class `Lock`.
 pub const LOCK: &str = "concoord.object.lock.Lock";
-/// The class `LockingQueue`.
-pub const LOCKING_QUEUE: &str = "concoord.object.lockingqueue.LockingQueue";
-/// The class `Map`.
-pub const MAP: &str = "concoord.object.map.Map";
-/// The class `Membership`.
-pub const MEMBERSHIP: &str = "concoord.object.membership.Membership";
-/// The class `PriorityQueue`.
-pub const PRIORITY_QUEUE: &str = "concoord.object.priorityqueue.PriorityQueue";
-/// The class `Queue`.
-pub const QUEUE: &str = "concoord.object.queue.Queue";
 /// The class `RLock`.
 pub const RLOCK: &str = "concoord.object.rlock.RLock";
 /// The class `ReadWriteLock`.
@@ -36,17 +28,31 @@ pub const READ_WRITE_LOCK: &str = "concoord.object.readwritelock.ReadWriteLock";
 /// The class `Semaphore`.
 pub const SEMAPHORE: &str = "concoord.object.semaphore.Semaphore";
 
-/// The interfaces of the built-in classes, by their dotted names.
-static INTERFACES: LazyLock<BTreeMap<String, Interface>> =
-    LazyLock::new(|| read_classes(include_str!("builtin/built_in.pyi")));
+/// Returns the declarations of the built-in classes.
+#[must_use]
+pub fn declarations() -> &'static Declarations {
+    static DECLARATIONS: LazyLock<Declarations> =
+        LazyLock::new(|| Declarations::new(include_str!("builtin/built_in.pyi")));
+    &DECLARATIONS
+}
+
+impl Default for &'static Declarations {
+    /// Returns those of the built-in classes.
+    fn default() -> Self {
+        declarations()
+    }
+}
 
 /// Returns the interface of a built-in class; `None` if there is no such class.
 #[must_use]
 pub fn interface(class: &str) -> Option<&'static Interface> {
-    INTERFACES.get(class)
+    declarations().get(class).map(Declaration::interface)
 }
 
 /// Returns the dotted names of the built-in classes, as `concoord replica -o` takes them.
 pub fn class_names() -> impl Iterator<Item = &'static str> {
-    INTERFACES.keys().map(String::as_str)
+    declarations().class_names()
 }
+
+#[cfg(test)]
+mod tests;

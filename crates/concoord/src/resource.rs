@@ -33,11 +33,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use concoord_protocol::builtin;
+use concoord_protocol::builtin::{self, Role};
 use concoord_protocol::call::ObjectName;
 
 use crate::client::thread_number;
-use crate::session::{KnownToken, Ledger, LockOperation};
+use crate::session::{KnownToken, Ledger};
 use crate::{Arguments, CallOptions, Client, Error, Value};
 
 /// Marks callers that exist for a single acquire. Threads and tasks never have this bit.
@@ -98,6 +98,7 @@ impl ResourceKind {
     /// Returns the names of the methods that acquire and release.
     #[must_use]
     pub const fn methods(self) -> (&'static str, &'static str) {
+        // A `const fn` can't read the declarations. A test compares the two.
         match self {
             Self::Election => ("campaign", "resign"),
             Self::ReadLock => ("acquire_read", "release_read"),
@@ -114,7 +115,7 @@ impl ResourceKind {
 /// Returns whether a method of an object acquires something. Such a method returns a fencing token.
 #[must_use]
 pub fn acquires(object: &ObjectName, method: &str) -> bool {
-    matches!(LockOperation::of(&object.class, method), LockOperation::Acquire { .. })
+    matches!(builtin::declarations().role(&object.class, method), Some(Role::Acquires { .. }))
 }
 
 /// The options of [`Resource::acquire`].

@@ -16,7 +16,7 @@ use crate::object::BoundCall;
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
-pub const CLASS: &str = "concoord.object.condition.Condition";
+pub const CLASS: &str = concoord_protocol::builtin::CONDITION;
 
 /// A reentrant lock, and a queue of calls that have released it to wait for a notification.
 ///

@@ -15,7 +15,7 @@ use crate::object::BoundCall;
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
-pub const CLASS: &str = "concoord.object.election.Election";
+pub const CLASS: &str = concoord_protocol::builtin::ELECTION;
 
 /// An election. A candidate leads until it resigns or its session ends. Then the candidate leads
 /// that has waited longest.

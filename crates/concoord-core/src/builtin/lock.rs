@@ -17,10 +17,10 @@ use crate::object::BoundCall;
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
-pub const CLASS: &str = "concoord.object.lock.Lock";
+pub const CLASS: &str = concoord_protocol::builtin::LOCK;
 
 /// The name of the class of locks that their holder may acquire again.
-pub const REENTRANT: &str = "concoord.object.rlock.RLock";
+pub const REENTRANT: &str = concoord_protocol::builtin::RLOCK;
 
 /// A lock. Waiting calls acquire it in their order.
 ///

@@ -15,7 +15,7 @@ use crate::object::BoundCall;
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
-pub const CLASS: &str = "concoord.object.readwritelock.ReadWriteLock";
+pub const CLASS: &str = concoord_protocol::builtin::READ_WRITE_LOCK;
 
 /// A lock that many callers can hold for reading, or one for writing.
 ///

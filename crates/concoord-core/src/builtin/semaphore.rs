@@ -16,10 +16,10 @@ use crate::object::BoundCall;
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
-pub const CLASS: &str = "concoord.object.semaphore.Semaphore";
+pub const CLASS: &str = concoord_protocol::builtin::SEMAPHORE;
 
 /// The name of the class of semaphores that can't be released more often than they were acquired.
-pub const BOUNDED: &str = "concoord.object.boundedsemaphore.BoundedSemaphore";
+pub const BOUNDED: &str = concoord_protocol::builtin::BOUNDED_SEMAPHORE;
 
 /// A number of permits, one at first. Waiting calls acquire permits in their order. Each held
 /// permit has a fencing token.

@@ -1,4 +1,4 @@
-"""The built-in objects. Replicas and type checkers read their methods here.
+"""The built-in objects. Replicas, clients and type checkers read their methods here.
 
 For type checkers, proxies inherit from these classes: a `concoord.proxy.Counter` is used like a
 `concoord.object.Counter`.
@@ -6,12 +6,13 @@ For type checkers, proxies inherit from these classes: a `concoord.proxy.Counter
 # ruff: noqa: PYI029 - replicas read `__str__` and `__repr__` here
 
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from concoord import aio
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
+_M = TypeVar("_M")
 
 class _Call(Generic[_P, _R]):
     """A method. If the object is a proxy of `concoord.aio`, its calls must be awaited."""
@@ -27,6 +28,22 @@ def _call(method: Callable[Concatenate[Any, _P], _R]) -> _Call[_P, _R]: ...
 # runs a `_local` method.
 _read = _call
 _local = _call
+
+# The roles of methods, each on one line above `_call`. Clients and the gateway derive from them
+# what a caller holds, and how to undo a cancelled call. `role.rs` in the crate `concoord-protocol`
+# explains them.
+def _acquires(release: str, *, once: bool = False, shared: bool = False) -> Callable[[_M], _M]: ...
+def _releases(
+    *, by: Literal["caller", "session", "anyone"], completely: bool = False
+) -> Callable[[_M], _M]: ...
+def _reacquires(*, release: str, getter: str) -> Callable[[_M], _M]: ...
+def _downgrades(*, exclusive: str, shared: str) -> Callable[[_M], _M]: ...
+def _takes(*, put_back: str) -> Callable[[_M], _M]: ...
+def _leases(*, release: str) -> Callable[[_M], _M]: ...
+
+# The gateway requires a session for these calls, as for all that acquire or lease.
+def _needs_session(method: _M) -> _M: ...
+def _needs_session_if(parameter: str) -> Callable[[_M], _M]: ...
 
 class _Described:
     def __repr__(self) -> str:
@@ -120,12 +137,14 @@ class AtomicReference:
 class _Queue:
     """The methods that most queues have."""
 
+    @_takes(put_back="__concoordputback__")
     @_call
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
         """Remove the next item and return it. If no item is available, wait for one.
 
         Raise queue.Empty if there is none after `timeout` seconds, or at once if `block` is False.
         """
+    @_takes(put_back="__concoordputback__")
     @_call
     def get_nowait(self) -> Any:
         """Remove the next item and return it. Raise queue.Empty if none is available."""
@@ -196,6 +215,7 @@ class LockingQueue:
     @_call
     def put_all(self, items: list[Any] | tuple[Any, ...]) -> None:
         """Add the items of a list or tuple, in their order."""
+    @_leases(release="release")
     @_call
     def get(
         self, block: bool = True, timeout: float | None = None, lease: float | None = None
@@ -243,6 +263,7 @@ class Map:
     @_call
     def __concoordinit__(self, items: dict[Any, Any] | None = None) -> None:
         """Replace all items by those of `items`."""
+    @_needs_session_if("ephemeral")
     @_call
     def put(
         self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
@@ -252,6 +273,7 @@ class Map:
         The cluster removes the key after `ttl` seconds, if that is given. It removes an ephemeral
         key when the caller's session ends. The next `put` replaces both settings.
         """
+    @_needs_session_if("ephemeral")
     @_call
     def put_if_absent(
         self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
@@ -361,6 +383,7 @@ class Membership:
     @_call
     def add(self, member: object) -> bool:
         """Add a member until it is removed. Return whether it is new."""
+    @_needs_session
     @_call
     def join(self, member: object) -> bool:
         """Add a member until the caller's session ends. Return whether it is new.
@@ -406,12 +429,14 @@ class _Lock(_Held):
 class _ReentrantLock(_Lock):
     """The methods of a lock that its holder may acquire again."""
 
+    @_acquires("release")
     @_call
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Acquire the lock, waiting for at most `timeout` seconds, or without limit if it is -1.
 
         The holder may acquire it again. Return whether the lock was acquired.
         """
+    @_releases(by="caller")
     @_call
     def release(self) -> None:
         """Release the lock once. Raise RuntimeError if the caller does not hold it.
@@ -422,12 +447,15 @@ class _ReentrantLock(_Lock):
 class Lock(_Lock):
     """A lock. The cluster releases it when the session of its holder ends."""
 
+    @_acquires("release")
     @_call
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Acquire the lock, waiting for at most `timeout` seconds, or without limit if it is -1.
 
         Return whether the lock was acquired. The proxy's `token` is then the fencing token.
         """
+    @_needs_session
+    @_releases(by="session")
     @_call
     def release(self) -> None:
         """Release the lock. The caller that has waited longest gets it.
@@ -438,27 +466,42 @@ class Lock(_Lock):
 class RLock(_ReentrantLock):
     """A reentrant lock. The cluster releases it when the session of its holder ends."""
 
+    # Declared again, because the `release` of a `Condition` needs no session.
+    @_needs_session
+    @_releases(by="caller")
+    @_call
+    def release(self) -> None:
+        """Release the lock once. Raise RuntimeError if the caller does not hold it.
+
+        After the last release, the caller that has waited longest gets the lock.
+        """
+
 class ReadWriteLock(_Lock):
     """A lock that many callers hold to read, or one holds to write. It is fair to both."""
 
+    @_acquires("release_read", shared=True)
     @_call
     def acquire_read(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Acquire the lock to read. Return whether it was acquired.
 
         Wait for at most `timeout` seconds, or without limit if it is -1.
         """
+    @_acquires("release_write")
     @_call
     def acquire_write(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Acquire the lock to write. Return whether it was acquired.
 
         Wait for at most `timeout` seconds, or without limit if it is -1.
         """
+    @_releases(by="caller")
     @_call
     def release_read(self) -> None:
         """Release the lock once. Raise RuntimeError if the caller does not hold it to read."""
+    @_releases(by="caller")
     @_call
     def release_write(self) -> None:
         """Release the lock once. Raise RuntimeError if the caller does not hold it to write."""
+    @_downgrades(exclusive="release_write", shared="release_read")
     @_call
     def downgrade(self) -> int:
         """Exchange the lock to write for the lock to read, held once, without releasing it.
@@ -480,12 +523,14 @@ class Semaphore(_Held):
 
         `count` is another name for `value`.
         """
+    @_acquires("release")
     @_call
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Acquire a permit, waiting for at most `timeout` seconds.
 
         Return whether a permit was acquired.
         """
+    @_releases(by="anyone")
     @_call
     def release(self, n: int = 1) -> None:
         """Release `n` permits, or create new ones if fewer are acquired."""
@@ -496,6 +541,7 @@ class Semaphore(_Held):
 class BoundedSemaphore(Semaphore):
     """A semaphore that raises ValueError if more permits are released than were acquired."""
 
+    @_releases(by="anyone")
     @_call
     def release(self, n: int = 1) -> None:
         """Release `n` permits. Raise ValueError if fewer are acquired."""
@@ -530,9 +576,11 @@ class Condition(_ReentrantLock):
         Calls that wait for the lock return False. Calls that wait to be notified raise
         RuntimeError. `lock` must be None, because a condition always has its own lock.
         """
+    @_releases(by="caller", completely=True)
     @_call
     def release_all(self) -> None:
         """Release the lock completely, however many times the caller has acquired it."""
+    @_reacquires(release="release_all", getter="gettoken")
     @_call
     def wait(self, timeout: float | None = None) -> bool:
         """Release the lock, wait to be notified, and acquire the lock again.
@@ -667,6 +715,7 @@ class Election(_Held):
     @_call
     def __concoordinit__(self) -> None:
         """Remove the leader. Waiting calls return False."""
+    @_acquires("resign", once=True)
     @_call
     def campaign(self, value: object = None, timeout: float | None = None) -> bool:
         """Wait to become the leader, for at most `timeout` seconds.
@@ -680,6 +729,7 @@ class Election(_Held):
 
         Raise RuntimeError if the caller's session does not lead.
         """
+    @_releases(by="session")
     @_call
     def resign(self) -> None:
         """Stop leading. The next candidate becomes the leader.

@@ -1,50 +1,159 @@
-//! Reads interfaces from Python stubs.
+//! Reads declarations from Python stubs.
 //!
-//! `built_in.pyi` declares the built-in objects, for replicas as well as for type checkers.
+//! `built_in.pyi` declares the built-in objects, for replicas, clients and type checkers.
 //! Decorators say where a method runs:
 //!
 //! - `_call`: replicas run it, and it may change the object;
 //! - `_read` and `property`: replicas run it, and it only reads;
 //! - none: replicas run the [`SPECIAL_METHODS`], such as `__len__`, and these only read;
 //! - `_local`, and all others without a decorator: only clients run them.
+//!
+//! Further decorators above `_call` declare the method's [`Role`] and its [`SessionRule`].
 
-use std::collections::BTreeMap;
+use super::{Declaration, Owner, Role, SessionRule};
+use crate::interface::{Method, Parameter, ParameterKind, SPECIAL_METHODS};
 
-use crate::interface::{Interface, Method, Parameter, ParameterKind, SPECIAL_METHODS};
+/// The classes of a stub file, not read yet.
+pub(super) struct Stubs(Vec<ClassText>);
 
-/// Reads the public classes of `concoord.object` from its stubs. The result has them by their dotted
-/// names.
-///
-/// # Panics
-/// If a declaration does not have the form that the tools of this repository give it.
-pub(crate) fn read_classes(stubs: &str) -> BTreeMap<String, Interface> {
-    let mut classes: BTreeMap<&str, Interface> = BTreeMap::new();
-    for class in stubs.split("\nclass ").skip(1) {
-        let (header, body) = class.split_once(':').expect("a class has a body");
-        let (name, base) = header.trim_end_matches(')').split_once('(').unwrap_or((header, ""));
-        let inherited = classes.get(base).map(|base| base.methods.clone()).unwrap_or_default();
-        let mut interface = Interface {
-            class: format!("concoord.object.{}.{name}", name.to_lowercase()),
-            doc: docstring(body),
-            methods: inherited,
-        };
-        let parts: Vec<&str> = body.split("\n    def ").collect();
-        for (before, declaration) in std::iter::zip(&parts, parts.iter().skip(1)) {
-            let name = declaration.split('(').next().unwrap_or_default();
-            // The decorator is the last line before `def`.
-            let read_only = match before.lines().next_back().unwrap_or_default().trim() {
-                "@_call" => false,
-                "@_read" | "@property" => true,
-                _ if SPECIAL_METHODS.contains(&name) => true,
-                _ => continue,
-            };
-            interface.methods.retain(|inherited| inherited.name != name);
-            interface.methods.push(Method::declared(declaration, read_only));
-        }
-        classes.insert(name, interface);
+struct ClassText {
+    name: &'static str,
+    /// Empty if the class has no base.
+    base: &'static str,
+    body: &'static str,
+}
+
+impl Stubs {
+    pub(super) fn new(text: &'static str) -> Self {
+        let classes = text.split("\nclass ").skip(1).map(|class| {
+            let (header, body) = class.split_once(':').expect("a class has a body");
+            let (name, base) = header.trim_end_matches(')').split_once('(').unwrap_or((header, ""));
+            ClassText { name, base, body }
+        });
+        Self(classes.collect())
     }
-    let public = classes.into_iter().filter(|(name, _)| !name.starts_with('_'));
-    public.map(|(_, interface)| (interface.class.clone(), interface)).collect()
+
+    /// Returns the dotted names of the public classes.
+    pub(super) fn class_names(&self) -> impl Iterator<Item = String> {
+        let public = self.0.iter().map(|class| class.name).filter(|name| !name.starts_with('_'));
+        public.map(|name| format!("concoord.object.{}.{name}", name.to_lowercase()))
+    }
+
+    /// Reads the class with this dotted name.
+    pub(super) fn read(&self, class: &str) -> Declaration {
+        let mut declaration = Declaration::default();
+        declaration.interface.class = class.into();
+        self.add_class(class.rsplit('.').next().unwrap_or_default(), &mut declaration);
+        declaration
+    }
+
+    /// Adds the methods of a class after those of its base.
+    fn add_class(&self, name: &str, to: &mut Declaration) {
+        let class = self.0.iter().find(|class| class.name == name);
+        let class = class.unwrap_or_else(|| panic!("the stubs declare no class {name}"));
+        if !class.base.is_empty() {
+            self.add_class(class.base, to);
+        }
+        to.interface.doc = docstring(class.body);
+        let parts: Vec<&str> = class.body.split("\n    def ").collect();
+        for (before, method) in std::iter::zip(&parts, parts.iter().skip(1)) {
+            // The decorators are the last lines before `def`.
+            let decorators = before.lines().rev().map_while(|line| line.trim().strip_prefix('@'));
+            add_method(method, decorators.map(Decorator::new), to);
+        }
+    }
+}
+
+/// Adds a method that replicas run. It replaces an inherited method of that name, and its role.
+fn add_method(
+    text: &'static str,
+    mut decorators: impl Iterator<Item = Decorator>,
+    to: &mut Declaration,
+) {
+    let name = text.split('(').next().unwrap_or_default();
+    let read_only = match decorators.next().map(|decorator| decorator.name) {
+        Some("_call") => false,
+        Some("_read" | "property") => true,
+        None if SPECIAL_METHODS.contains(&name) => true,
+        None | Some("_local") => return,
+        Some(other) => panic!("{name} needs `@_call` below `@{other}`"),
+    };
+    to.interface.methods.retain(|inherited| inherited.name != name);
+    to.roles.retain(|(inherited, _)| *inherited != name);
+    to.session_rules.retain(|(inherited, _)| *inherited != name);
+    to.interface.methods.push(Method::declared(text, read_only));
+    for decorator in decorators {
+        if let Some(rule) = decorator.session_rule() {
+            to.session_rules.push((name, rule));
+        } else {
+            assert!(to.role(name).is_none(), "{name} has two roles");
+            to.roles.push((name, decorator.role()));
+        }
+    }
+}
+
+/// A decorator such as `_acquires("resign", once=True)`.
+struct Decorator {
+    name: &'static str,
+    arguments: &'static str,
+}
+
+impl Decorator {
+    fn new(line: &'static str) -> Self {
+        let (name, rest) = line.split_once('(').unwrap_or((line, ""));
+        Self { name, arguments: rest.split(')').next().unwrap_or_default() }
+    }
+
+    fn session_rule(&self) -> Option<SessionRule> {
+        match self.name {
+            "_needs_session" => Some(SessionRule::Always),
+            "_needs_session_if" => Some(SessionRule::If(self.text("parameter"))),
+            _ => None,
+        }
+    }
+
+    fn role(&self) -> Role {
+        match self.name {
+            "_acquires" => Role::Acquires {
+                release: self.text("release"),
+                once: self.flag("once"),
+                shared: self.flag("shared"),
+            },
+            "_releases" => {
+                let owner = match self.text("by") {
+                    "caller" => Owner::Caller,
+                    "session" => Owner::Session,
+                    "anyone" => Owner::Count,
+                    other => panic!("`@_releases` knows no {other:?}"),
+                };
+                Role::Releases { owner, all: self.flag("completely") }
+            }
+            "_reacquires" => {
+                Role::Reacquires { release: self.text("release"), token: self.text("getter") }
+            }
+            "_downgrades" => {
+                Role::Downgrades { exclusive: self.text("exclusive"), shared: self.text("shared") }
+            }
+            "_takes" => Role::Takes { put_back: self.text("put_back") },
+            "_leases" => Role::Leases { release: self.text("release") },
+            other => panic!("`@{other}` is not a role"),
+        }
+    }
+
+    /// Returns the `str` that is given with this keyword, or without any.
+    fn text(&self, keyword: &str) -> &'static str {
+        let given = self.keyword(keyword).or_else(|| self.arguments.split(',').next());
+        let text = given.and_then(|given| given.strip_prefix('"')?.strip_suffix('"'));
+        text.unwrap_or_else(|| panic!("`@{}` needs the argument {keyword}", self.name))
+    }
+
+    fn flag(&self, keyword: &str) -> bool {
+        self.keyword(keyword) == Some("True")
+    }
+
+    fn keyword(&self, keyword: &str) -> Option<&'static str> {
+        self.arguments.split(", ").find_map(|it| it.strip_prefix(keyword)?.strip_prefix('='))
+    }
 }
 
 impl Method {
@@ -134,12 +243,45 @@ mod tests {
                      \"\"\"Two.\"\"\"\n\n    @_call\n    def set(self) -> bool:\n        \
                      \"\"\"Set and return.\"\"\"\n    def __len__(self) -> int:\n        \
                      \"\"\"Count.\"\"\"\n";
-        let b = &read_classes(stubs)["concoord.object.b.B"];
+        let b = Stubs::new(stubs).read("concoord.object.b.B").interface;
         let methods =
             b.methods.iter().map(|method| (&*method.name, &*method.doc, method.read_only));
         let expected =
             [("get", "Get.", true), ("set", "Set and return.", false), ("__len__", "Count.", true)];
         assert_eq!(methods.collect::<Vec<_>>(), expected);
         assert_eq!(b.doc, "Two.");
+    }
+
+    #[test]
+    fn role_is_inherited_unless_its_method_is_replaced() {
+        let stubs = r#"
+class A:
+    @_acquires("leave", once=True)
+    @_call
+    def enter(self) -> bool: ...
+    @_needs_session
+    @_releases(by="session")
+    @_call
+    def leave(self) -> None: ...
+
+class B(A):
+    @_call
+    def leave(self) -> None: ...
+"#;
+        let [a, b] = ["A", "B"].map(|class| Stubs::new(stubs).read(class));
+        let enter = ("enter", Role::Acquires { release: "leave", once: true, shared: false });
+        let leave = ("leave", Role::Releases { owner: Owner::Session, all: false });
+        assert_eq!(
+            (a.roles(), a.session_rule("leave")),
+            (&[enter, leave][..], SessionRule::Always)
+        );
+        assert_eq!((b.roles(), b.session_rule("leave")), (&[enter][..], SessionRule::Never));
+    }
+
+    #[test]
+    #[should_panic(expected = "`@_grabs` is not a role")]
+    fn unknown_decorator_is_refused() {
+        let stubs = "\nclass A:\n    @_grabs(\"b\")\n    @_call\n    def a(self) -> bool: ...\n";
+        Stubs::new(stubs).read("A");
     }
 }

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use concoord_protocol::builtin::Declarations;
 use concoord_protocol::call::{
     Call, CallId, Guard, IdempotencyKey, ObjectName, Outcome, Refusal, SessionId,
 };
@@ -83,6 +84,7 @@ pub(crate) struct NewCall {
 
 #[derive(Debug, Default)]
 pub(super) struct Calls {
+    pub(super) declarations: &'static Declarations,
     /// The cluster that the client is connected to.
     cluster: Option<ClusterId>,
     /// The sequence number of the last call.
@@ -327,7 +329,9 @@ impl Calls {
         let class = if object.class.is_empty() { default_class } else { &object.class };
         let release_on_cancel = new_call
             .release_on_cancel
-            .or_else(|| ReleaseOnCancel::of_taking(class, &new_call.method))
+            .or_else(|| {
+                ReleaseOnCancel::of_taking(self.declarations.role(class, &new_call.method)?)
+            })
             .filter(|_| new_call.idempotency_key.is_none());
         if object.class == default_class {
             // An empty class means that of the cluster's default object.

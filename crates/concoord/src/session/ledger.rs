@@ -11,6 +11,8 @@
 //!
 //! # The steps
 //!
+//! The [`Role`] of a method, which its class declares, says what a call does to the ledger.
+//!
 //! 1. [`Ledger::begin`]: a caller makes a call. For a release, the ledger marks the entry and adds
 //!    its fencing token to the call. If the caller has lost something, the call fails here.
 //! 2. [`Ledger::finish`]: the reply arrives. The ledger records what was acquired before the caller
@@ -41,19 +43,17 @@
 //! A forked child does not share its parent's session. Its ledger marks the parent's entries as
 //! lost.
 
-mod operation;
 mod record;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::builtin::{Declarations, Owner, Role};
 use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 
-pub(crate) use self::operation::LockOperation;
-use self::operation::Owner;
 use self::record::{EntryState, ObjectRecord};
-use super::{NewCall, Reply, Ticket};
+use super::{NewCall, ReleaseOnCancel, Reply, Ticket};
 use crate::{Error, Value};
 
 /// Why a caller no longer holds what it acquired.
@@ -90,6 +90,7 @@ pub enum KnownToken {
 /// Records what the callers of a session hold.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
+    pub(super) declarations: &'static Declarations,
     objects: BTreeMap<ObjectName, ObjectRecord>,
     /// The calls that change the ledger and have not ended.
     pending: HashMap<Ticket, TrackedCall>,
@@ -105,7 +106,7 @@ pub(crate) struct Ledger {
 struct TrackedCall {
     object: ObjectName,
     caller: u64,
-    operation: LockOperation,
+    role: Option<Role>,
     /// For a release: the error for those entries that are lost. The caller receives it when the
     /// call ends.
     lost: Option<Error>,
@@ -118,41 +119,35 @@ impl Ledger {
     /// # Errors
     /// [`Error::Lost`], once for each loss. Then the call must not be sent.
     pub(super) fn begin(&mut self, ticket: Ticket, new_call: &mut NewCall) -> Result<(), Error> {
-        let operation = LockOperation::of(&new_call.object.class, &new_call.method);
+        let role = self.declarations.role(&new_call.object.class, &new_call.method);
         let object = new_call.object.clone();
         let caller = new_call.thread;
-        let lost = match operation {
-            LockOperation::Release(owner) => {
-                new_call.runs_if_abandoned = true;
-                let record = self.objects.get_mut(&object);
-                let lost = record.map(|record| record.begin_release(ticket, new_call, owner));
-                lost.transpose().inspect_err(|_| self.clean_up(&object))?.flatten()
-            }
-            LockOperation::Acquire { .. }
-            | LockOperation::Wait
-            | LockOperation::Downgrade
-            | LockOperation::Other => {
-                self.check(&object, caller)?;
-                None
-            }
+        let lost = if let Some(Role::Releases { owner, all }) = role {
+            new_call.runs_if_abandoned = true;
+            let record = self.objects.get_mut(&object);
+            let lost = record.map(|record| record.begin_release(ticket, new_call, owner, all));
+            lost.transpose().inspect_err(|_| self.clean_up(&object))?.flatten()
+        } else {
+            self.check(&object, caller)?;
+            None
         };
-        new_call.release_on_cancel = operation.release_on_cancel();
-        if matches!(operation, LockOperation::Acquire { once: true, .. })
+        new_call.release_on_cancel = role.and_then(ReleaseOnCancel::of_acquiring);
+        if matches!(role, Some(Role::Acquires { once: true, .. }))
             && self.token(&object, caller) != KnownToken::NotHeld
         {
             // The leader of an `Election` campaigns again. If it abandons that call, it must not
             // resign.
             new_call.release_on_cancel = None;
         }
-        if operation == LockOperation::Downgrade {
+        if let Some(Role::Downgrades { .. }) = role {
             // The call must run even if its caller stops waiting. Otherwise the ledger would not
             // know whether the lock is a write lock or a read lock.
             new_call.runs_if_abandoned = true;
             new_call.same_session_only = true;
         }
-        // Other calls matter only while something is held: they report its loss to their caller.
-        if operation != LockOperation::Other || self.objects.contains_key(&object) {
-            self.pending.insert(ticket, TrackedCall { object, caller, operation, lost });
+        // Calls without a role matter only while something is held: they report its loss.
+        if role.is_some() || self.objects.contains_key(&object) {
+            self.pending.insert(ticket, TrackedCall { object, caller, role, lost });
         }
         Ok(())
     }
@@ -164,23 +159,29 @@ impl Ledger {
         result: Result<Reply, Error>,
     ) -> Result<Reply, Error> {
         let Some(call) = self.pending.remove(&ticket) else { return result };
-        let TrackedCall { object, caller, operation, .. } = &call;
+        let TrackedCall { object, caller, role, .. } = &call;
         let record = self.objects.get_mut(object);
-        match (*operation, returned(&result), record) {
-            (LockOperation::Release(owner), ..) => {
+        match (*role, returned(&result), record) {
+            (Some(Role::Releases { owner, .. }), ..) => {
                 return self.finish_release(ticket, call, owner, result);
             }
-            (LockOperation::Acquire { release, once, owner }, Some(value), _) => {
+            (Some(Role::Acquires { release, once, .. }), Some(value), _) => {
                 if let Some(token) = token_of(&value) {
+                    let is_permit = matches!(
+                        self.declarations.role(&object.class, release),
+                        Some(Role::Releases { owner: Owner::Count, .. })
+                    );
                     let record = self.objects.entry(object.clone()).or_default();
-                    record.add(*caller, release, token, once, owner);
+                    record.add(*caller, release, token, once, is_permit);
                     return result;
                 }
             }
             // The caller holds the lock again, under a token that only the object knows.
-            (LockOperation::Wait, Some(_), Some(record)) => record.set_token(*caller, None),
-            (LockOperation::Downgrade, Some(value), Some(record)) => {
-                record.downgrade(*caller, token_of(&value));
+            (Some(Role::Reacquires { .. }), Some(_), Some(record)) => {
+                record.set_token(*caller, None);
+            }
+            (Some(Role::Downgrades { exclusive, shared }), Some(value), Some(record)) => {
+                record.downgrade(*caller, exclusive, shared, token_of(&value));
             }
             _ => {}
         }
@@ -223,19 +224,20 @@ impl Ledger {
 
     /// Updates the ledger when a caller stops waiting for a call.
     pub(super) fn abandon(&mut self, ticket: Ticket) {
-        let Some(TrackedCall { object, caller, operation, .. }) = self.pending.remove(&ticket)
-        else {
+        let Some(TrackedCall { object, caller, role, .. }) = self.pending.remove(&ticket) else {
             return;
         };
         let Some(record) = self.objects.get_mut(&object) else { return };
-        match operation {
-            LockOperation::Release(_) => {
+        match role {
+            Some(Role::Releases { .. }) => {
                 let lost = EntryState::Lost { why: Loss::ReleaseUnanswered, reported: true };
                 record.set_releasing(ticket, lost);
             }
-            LockOperation::Wait => record.lose_held(caller),
-            LockOperation::Downgrade => record.downgrade(caller, None),
-            LockOperation::Acquire { .. } | LockOperation::Other => {}
+            Some(Role::Reacquires { .. }) => record.lose_held(caller),
+            Some(Role::Downgrades { exclusive, shared }) => {
+                record.downgrade(caller, exclusive, shared, None);
+            }
+            Some(Role::Acquires { .. } | Role::Takes { .. } | Role::Leases { .. }) | None => {}
         }
     }
 
@@ -249,14 +251,20 @@ impl Ledger {
     ) {
         let Outcome::Returned(bytes) = outcome else { return };
         let Some(record) = self.objects.get_mut(object) else { return };
-        match LockOperation::of(&object.class, &call.method) {
-            LockOperation::Acquire { .. } => {
+        match self.declarations.role(&object.class, &call.method) {
+            Some(Role::Acquires { .. }) => {
                 let token = Value::decode(bytes).ok().as_ref().and_then(token_of);
                 record.remove(call.thread, token);
                 self.clean_up(object);
             }
-            LockOperation::Wait => record.lose_held(call.thread),
-            LockOperation::Release(_) | LockOperation::Downgrade | LockOperation::Other => {}
+            Some(Role::Reacquires { .. }) => record.lose_held(call.thread),
+            Some(
+                Role::Releases { .. }
+                | Role::Downgrades { .. }
+                | Role::Takes { .. }
+                | Role::Leases { .. },
+            )
+            | None => {}
         }
     }
 

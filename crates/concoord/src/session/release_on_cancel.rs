@@ -9,7 +9,7 @@
 //! # The steps
 //!
 //! 1. The session sends a call, and stores its [`ReleaseOnCancel`] if the call may acquire or take
-//!    something.
+//!    something. The [`Role`] of the method says so.
 //! 2. The caller stops waiting. If the reply has not arrived, the session cancels the call.
 //! 3. The replica may have run the call before the cancellation arrived. Then the session makes the
 //!    release call: it releases the lock, puts back the item, or ends the lease. This happens
@@ -24,9 +24,8 @@
 //!
 //! Items that several callers took at the same time may come back in another order.
 
-use concoord_protocol::builtin;
+use concoord_protocol::builtin::Role;
 use concoord_protocol::call::{Call, Guard, Outcome, SessionId};
-use concoord_protocol::interface::PUT_BACK;
 
 use super::NewCall;
 use crate::{Arguments, Value};
@@ -111,17 +110,26 @@ impl ReleasableCall {
 }
 
 impl ReleaseOnCancel {
-    /// Returns the release of a method that takes an item from a built-in queue.
-    pub(super) fn of_taking(class: &str, method: &str) -> Option<Self> {
-        let (release, when) = match (class, method) {
-            (
-                builtin::QUEUE | builtin::PRIORITY_QUEUE | builtin::DELAY_QUEUE,
-                "get" | "get_nowait",
-            ) => (PUT_BACK, ReleaseWhen::TookItem),
-            (builtin::LOCKING_QUEUE, "get") => ("release", ReleaseWhen::LeasedItem),
-            _ => return None,
+    /// Returns the call that undoes a method with this role.
+    fn of(role: Role) -> Option<Self> {
+        let (method, when) = match role {
+            Role::Acquires { release, .. } => (release, ReleaseWhen::GotToken),
+            Role::Reacquires { release, .. } => (release, ReleaseWhen::Returned),
+            Role::Takes { put_back } => (put_back, ReleaseWhen::TookItem),
+            Role::Leases { release } => (release, ReleaseWhen::LeasedItem),
+            Role::Releases { .. } | Role::Downgrades { .. } => return None,
         };
-        Some(Self { method: release.into(), when })
+        Some(Self { method: method.into(), when })
+    }
+
+    /// Returns the release of a method that acquires. Only calls that update the ledger get it.
+    pub(super) fn of_acquiring(role: Role) -> Option<Self> {
+        matches!(role, Role::Acquires { .. } | Role::Reacquires { .. }).then(|| Self::of(role))?
+    }
+
+    /// Returns the release of a method that takes or leases an item.
+    pub(super) fn of_taking(role: Role) -> Option<Self> {
+        matches!(role, Role::Takes { .. } | Role::Leases { .. }).then(|| Self::of(role))?
     }
 
     /// Returns the release call to send instead of `new_call`, whose caller stopped waiting before

@@ -122,3 +122,20 @@ fn condition_is_held_under_a_new_token_after_a_wait() {
         guard.release().unwrap();
     });
 }
+
+#[test]
+fn kinds_agree_with_the_declarations() {
+    use ResourceKind::*;
+    for kind in [Lock, RLock, Semaphore, BoundedSemaphore, Condition, Election, WriteLock] {
+        assert_eq!(ResourceKind::of_class(kind.class()), Some(kind));
+        let declaration = builtin::declarations().get(kind.class()).unwrap();
+        assert_eq!(declaration.with_methods(), Some(kind.methods()), "{kind:?}");
+    }
+    let role = |kind: ResourceKind, method| builtin::declarations().role(kind.class(), method);
+    let (acquire, release) = ReadLock.methods();
+    assert_eq!(
+        role(ReadLock, acquire),
+        Some(Role::Acquires { release, once: false, shared: true })
+    );
+    assert!(matches!(role(Condition, "wait"), Some(Role::Reacquires { token: "gettoken", .. })));
+}

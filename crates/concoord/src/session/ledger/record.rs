@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::thread;
 
+use concoord_protocol::builtin::Owner;
 use concoord_protocol::call::Guard;
 
-use super::operation::{self, Owner};
 use super::{KnownToken, Loss};
 use crate::session::{NewCall, Ticket};
 use crate::{Arguments, Error, Value};
@@ -147,7 +147,7 @@ impl ObjectRecord {
         release: &'static str,
         token: u64,
         once: bool,
-        owner: Owner,
+        is_permit: bool,
     ) {
         // Another caller may not know yet that it has lost its entry.
         self.was_lost = self.entries.iter().any(|old| {
@@ -161,7 +161,7 @@ impl ObjectRecord {
         if once && self.entries.iter().any(|old| old.caller == caller && old.token == token) {
             return;
         }
-        if owner == Owner::Count && self.entries.len() >= PERMITS_MAX {
+        if is_permit && self.entries.len() >= PERMITS_MAX {
             self.entries.remove(0);
         }
         self.entries.push(Entry { caller, release, token, state: EntryState::Held });
@@ -175,14 +175,20 @@ impl ObjectRecord {
         }
     }
 
-    /// Turns the caller's write locks into one read lock.
-    pub(super) fn downgrade(&mut self, caller: u64, token: Option<u64>) {
+    /// Turns the caller's entries that the method `exclusive` releases into one that `shared` releases.
+    pub(super) fn downgrade(
+        &mut self,
+        caller: u64,
+        exclusive: &str,
+        shared: &'static str,
+        token: Option<u64>,
+    ) {
         let mut is_first = true;
         self.entries.retain_mut(|entry| {
-            if !entry.is_held_by(caller) || entry.release != operation::RELEASE_WRITE {
+            if !entry.is_held_by(caller) || entry.release != exclusive {
                 return true;
             }
-            (entry.release, entry.token) = (operation::RELEASE_READ, token);
+            (entry.release, entry.token) = (shared, token);
             std::mem::take(&mut is_first)
         });
     }
@@ -205,11 +211,12 @@ impl ObjectRecord {
         ticket: Ticket,
         new_call: &mut NewCall,
         owner: Owner,
+        all: bool,
     ) -> Result<Option<Error>, Error> {
         let count = if owner == Owner::Count { permit_count(new_call) } else { 1 };
-        let all = new_call.method == operation::RELEASE_ALL;
         let most = if all { usize::MAX } else { count.max(1) };
-        let chosen = self.choose(&new_call.method, new_call.thread, owner, most);
+        let release = (!all).then_some(new_call.method.as_str());
+        let chosen = self.choose(release, new_call.thread, owner, most);
 
         let mut lost = None;
         let mut lost_count = 0;
@@ -294,14 +301,20 @@ impl ObjectRecord {
         !self.listeners.is_empty() && !self.was_lost && !self.entries.is_empty()
     }
 
-    /// Chooses up to `most` entries that a call of the method `release` releases. These are the
-    /// caller's own entries: held ones first, and the latest first. If the caller has none, and
-    /// `owner` allows it, they are entries of other callers.
-    fn choose(&mut self, release: &str, caller: u64, owner: Owner, most: usize) -> Vec<&mut Entry> {
+    /// Chooses up to `most` entries that the method `release` releases, or any method if that is
+    /// `None`. These are the caller's own entries: held ones first, and the latest first. If the
+    /// caller has none, and `owner` allows it, they are entries of other callers.
+    fn choose(
+        &mut self,
+        release: Option<&str>,
+        caller: u64,
+        owner: Owner,
+        most: usize,
+    ) -> Vec<&mut Entry> {
         let fits = |entry: &Entry| {
             // Another call may be releasing the entry already.
             !matches!(entry.state, EntryState::Releasing(_))
-                && (release == operation::RELEASE_ALL || entry.release == release)
+                && release.is_none_or(|release| entry.release == release)
         };
         let has_own = self.entries.iter().any(|entry| entry.caller == caller && fits(entry));
         let entries = self.entries.iter_mut().rev().filter(|entry| fits(entry));

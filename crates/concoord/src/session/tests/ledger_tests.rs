@@ -17,7 +17,7 @@ fn object(class: &str) -> ObjectName {
     ObjectName { class: class.into(), name: "deploy".into() }
 }
 
-fn reply(sequence: u64, value: Value) -> Answer {
+pub(super) fn reply(sequence: u64, value: Value) -> Answer {
     Answer::Reply { sequence, outcome: Outcome::Returned(value.encode().unwrap()) }
 }
 
@@ -29,7 +29,7 @@ fn calls_in(requests: Vec<Request>) -> Vec<Call> {
 
 impl Harness {
     /// Calls a method of a lock as this thread.
-    fn call_by(&mut self, thread: u64, class: &str, method: &str) -> Ticket {
+    pub(super) fn call_by(&mut self, thread: u64, class: &str, method: &str) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let new_call = NewCall {
@@ -44,14 +44,14 @@ impl Harness {
     }
 
     /// Returns the only call that the replica received.
-    fn next_call(&mut self) -> Call {
+    pub(super) fn next_call(&mut self) -> Call {
         let mut calls = calls_in(self.received());
         assert_eq!(calls.len(), 1, "{calls:?}");
         calls.remove(0)
     }
 
     /// Acquires a lock as this thread. The replica returns this token.
-    fn acquire_by(&mut self, thread: u64, class: &str, method: &str, token: i64) {
+    pub(super) fn acquire_by(&mut self, thread: u64, class: &str, method: &str, token: i64) {
         self.call_by(thread, class, method);
         let call = self.next_call();
         self.send(&reply(call.sequence, Value::Int(token)));
@@ -59,13 +59,13 @@ impl Harness {
     }
 
     /// Returns the result of the only call that ended.
-    fn only_result(&mut self) -> Result<Reply, Error> {
+    pub(super) fn only_result(&mut self) -> Result<Reply, Error> {
         let mut done = self.results();
         assert_eq!(done.len(), 1, "{done:?}");
         done.remove(0).1
     }
 
-    fn token(&self, thread: u64, class: &str) -> KnownToken {
+    pub(super) fn token(&self, thread: u64, class: &str) -> KnownToken {
         self.session.ledger().token(&object(class), thread)
     }
 

@@ -9,6 +9,7 @@ mod look_up_tests;
 mod parked_call_tests;
 mod queue_item_tests;
 mod replica_choice_tests;
+mod role_tests;
 mod silence_tests;
 
 use std::net::SocketAddr;

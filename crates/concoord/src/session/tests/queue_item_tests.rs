@@ -1,14 +1,16 @@
 //! Tests of calls that take items from queues while their callers stop waiting.
 
-use concoord_protocol::builtin;
 use concoord_protocol::call::{Call, ObjectName};
 use concoord_protocol::interface::PUT_BACK;
 
 use super::*;
 use crate::{Arguments, Value};
 
+const QUEUE: &str = "concoord.object.queue.Queue";
+const LOCKING_QUEUE: &str = "concoord.object.lockingqueue.LockingQueue";
+
 impl Harness {
-    fn take_item(&mut self, class: &str, method: &str) -> Ticket {
+    pub(super) fn take_item(&mut self, class: &str, method: &str) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let object = ObjectName { class: class.into(), name: "jobs".into() };
@@ -33,7 +35,7 @@ fn item() -> Value {
 }
 
 /// Returns the method and the arguments of each call.
-fn methods(calls: Vec<Call>) -> Vec<(String, Vec<Value>)> {
+pub(super) fn methods(calls: Vec<Call>) -> Vec<(String, Vec<Value>)> {
     let given = |call: Call| {
         let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
         (call.method, arguments.positional)
@@ -45,9 +47,9 @@ fn methods(calls: Vec<Call>) -> Vec<(String, Vec<Value>)> {
 fn item_of_a_cancelled_call_is_put_back() {
     let lease = Value::Tuple(vec![Value::Int(7), item()]);
     for (class, method, returned, release) in [
-        (builtin::QUEUE, "get", item(), (PUT_BACK, item())),
-        (builtin::QUEUE, "get_nowait", Value::None, (PUT_BACK, Value::None)),
-        (builtin::LOCKING_QUEUE, "get", lease, ("release", Value::Int(7))),
+        (QUEUE, "get", item(), (PUT_BACK, item())),
+        (QUEUE, "get_nowait", Value::None, (PUT_BACK, Value::None)),
+        (LOCKING_QUEUE, "get", lease, ("release", Value::Int(7))),
     ] {
         let mut harness = Harness::open(&[1]);
         let ticket = harness.take_item(class, method);
@@ -69,7 +71,7 @@ fn item_of_a_cancelled_call_is_put_back() {
 fn undelivered_item_is_put_back() {
     let mut harness = Harness::open(&[1]);
     // The cluster was started with this class, so the call does not name it.
-    harness.session.default_class = builtin::QUEUE.into();
+    harness.session.default_class = QUEUE.into();
     harness.take_item("", "get");
     assert_eq!(harness.received_calls().len(), 1);
     harness.return_value(2, &item());
@@ -81,7 +83,7 @@ fn undelivered_item_is_put_back() {
 #[test]
 fn call_without_an_item_puts_none_back() {
     let mut harness = Harness::open(&[1]);
-    let ticket = harness.take_item(builtin::QUEUE, "get");
+    let ticket = harness.take_item(QUEUE, "get");
     harness.received();
     harness.session.abandon(harness.now, ticket);
     harness.received();
