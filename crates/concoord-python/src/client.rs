@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord::{
     CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall, Refusal,
-    ResourceKind, SessionHealth, SessionState,
+    SessionHealth, SessionState,
 };
+use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -220,7 +221,9 @@ impl Client {
                 Err(PyRuntimeError::new_err("this thread or task holds no lock: acquire it first"))
             }
             KnownToken::Renewed => {
-                let get_token = PyString::new(py, "gettoken");
+                let method = this.declaration().and_then(Declaration::token_method);
+                let error = || PyRuntimeError::new_err("the new fencing token is not known");
+                let get_token = PyString::new(py, method.ok_or_else(error)?);
                 let token = Self::call_for_token(slf, &get_token, &PyTuple::empty(py), None)?;
                 ledger_handle.know_token(&this.object, caller, token.extract()?);
                 Ok(token)
@@ -442,7 +445,7 @@ impl Client {
 
     fn call_options(&self) -> CallOptions {
         let (object, guard, thread) = (self.object.clone(), self.guard.clone(), self.thread);
-        let updates_ledger = ResourceKind::of_class(&object.class).is_some();
+        let updates_ledger = self.declaration().and_then(Declaration::with_methods).is_some();
         let creation = self.creation.clone();
         CallOptions {
             object: Some(object),
@@ -456,9 +459,13 @@ impl Client {
 
     /// The methods that a `with` block calls to acquire and to release.
     pub(crate) fn with_methods(&self) -> PyResult<(&'static str, &'static str)> {
-        let kind = ResourceKind::of_class(&self.object.class);
         let error = || PyRuntimeError::new_err(format!("{} can't be acquired", self.object));
-        kind.map(ResourceKind::methods).ok_or_else(error)
+        self.declaration().and_then(Declaration::with_methods).ok_or_else(error)
+    }
+
+    /// Returns the declaration of the object's class, if that is built in.
+    fn declaration(&self) -> Option<&'static Declaration> {
+        builtin::declarations().get(&self.object.class)
     }
 
     fn argument_name(&self, method: &Bound<'_, PyString>, index: usize) -> Option<String> {

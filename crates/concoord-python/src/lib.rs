@@ -41,7 +41,7 @@ mod _concoord {
     #[pymodule_export]
     use super::native_method::NativeMethod;
     #[pymodule_export]
-    use super::object::{LocalObject, builtin_interface};
+    use super::object::{LocalObject, builtin_interface, builtin_roles};
     #[pymodule_export]
     use super::sent_calls::SentCalls;
     #[pymodule_export]

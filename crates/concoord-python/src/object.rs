@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use concoord_core::builtin;
 use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
+use concoord_protocol::builtin::{Role, declarations};
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::value::{Arguments, Exception, Value};
 use pyo3::exceptions::{PyAttributeError, PyValueError};
@@ -129,8 +130,11 @@ impl State {
 const SESSION: SessionId = SessionId(1);
 
 fn built_in(class: &str) -> PyResult<Box<dyn Object>> {
-    let object = builtin::built_in(class);
-    object.ok_or_else(|| PyAttributeError::new_err(format!("{class} does not come with concoord")))
+    builtin::built_in(class).ok_or_else(|| not_built_in(class))
+}
+
+fn not_built_in(class: &str) -> PyErr {
+    PyAttributeError::new_err(format!("{class} does not come with concoord"))
 }
 
 /// Returns the interface of a built-in class.
@@ -138,6 +142,30 @@ fn built_in(class: &str) -> PyResult<Box<dyn Object>> {
 #[pyo3(signature = (class, /))]
 pub(crate) fn builtin_interface(class: &str) -> PyResult<InterfaceTuple> {
     Ok(interface::to_python(built_in(class)?.interface()))
+}
+
+/// Pairs of names of methods.
+type MethodPairs = Vec<(&'static str, &'static str)>;
+
+/// Returns the fields of Python's `Roles` for a built-in class.
+#[pyfunction]
+#[pyo3(signature = (class, /))]
+pub(crate) fn builtin_roles(
+    class: &str,
+) -> PyResult<(MethodPairs, Vec<&'static str>, MethodPairs)> {
+    let declaration = declarations().get(class).ok_or_else(|| not_built_in(class))?;
+    let (mut acquiring, mut releasing, mut reacquiring) = (Vec::new(), Vec::new(), Vec::new());
+    for &(method, role) in declaration.roles() {
+        match role {
+            Role::Acquires { release, .. } => acquiring.push((method, release)),
+            Role::Releases { .. } => releasing.push(method),
+            Role::Reacquires { token, .. } => reacquiring.push((method, token)),
+            // The session handles these alone.
+            Role::Downgrades { .. } | Role::Takes { .. } | Role::Leases { .. } => {}
+        }
+    }
+    acquiring.sort_by_key(|pair| Some(*pair) != declaration.with_methods());
+    Ok((acquiring, releasing, reacquiring))
 }
 
 #[pymethods]

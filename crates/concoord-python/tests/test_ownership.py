@@ -14,7 +14,7 @@ from dev import until
 
 import concoord
 from concoord import aio, proxy
-from concoord._client.builtin_objects import RELEASE_METHODS
+from concoord._client.builtin_objects import roles_by_name
 from concoord.aio import ratelimiter as aio_ratelimiter
 from concoord.exception import ClosedError, LockLost
 from concoord.proxy.ratelimiter import RateLimiter
@@ -24,6 +24,8 @@ from concoord.testing import Cluster
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+HELD = ["Lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition", "Election", "ReadWriteLock"]
+RELEASE_METHODS = {cls: roles_by_name(cls).release_methods for cls in HELD}
 ACQUISITIONS = [(cls, method) for cls, methods in RELEASE_METHODS.items() for method in methods]
 
 

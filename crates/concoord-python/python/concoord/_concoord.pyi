@@ -21,6 +21,7 @@ __all__ = [
     "__version__",
     "before_fork",
     "builtin_interface",
+    "builtin_roles",
     "close_all",
     "decode",
     "encode",
@@ -233,6 +234,9 @@ def close_all() -> None:
 
 def builtin_interface(class_: str, /) -> _Interface:
     """Return the interface of a built-in class."""
+
+def builtin_roles(class_: str, /) -> tuple[list[tuple[str, str]], list[str], list[tuple[str, str]]]:
+    """Return the fields of `Roles` for a built-in class."""
 
 def run(arguments: list[str], python: str, /) -> int:
     """Run the command line. Return its exit code."""

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._client.builtin_objects import Roles
     from concoord._client.proxy import Party
 
 # The attributes that store the `LoopCalls` of an event loop and the number of a task. Each call
@@ -294,7 +295,7 @@ class Holder(Proxy):
 
     __slots__ = ("_borrowed", "_earlier_token")
 
-    _release_methods: ClassVar[dict[str, str]] = {}
+    _roles: ClassVar[Roles]
 
     def _borrow_session(self, client: Client) -> None:
         super()._borrow_session(client)
@@ -324,11 +325,11 @@ class Holder(Proxy):
 
     async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         result = await call(self._client, method, args, kwargs)
-        if method in self._release_methods:
+        if method in self._roles.release_methods:
             return _is_acquired(result)
-        if method == "wait":
+        if token_method := self._roles.token_methods.get(method):
             # The lock has a new token. Fetch it now: the property `token` can't await a call.
-            self._own.know_token(await call(self._client, "gettoken", (), {}))
+            self._own.know_token(await call(self._client, token_method, (), {}))
         return result
 
     @property
@@ -348,7 +349,7 @@ class Holder(Proxy):
 
     async def __aenter__(self) -> int:
         """Acquire. Return the fencing token."""
-        token: int = await call(self._client, next(iter(self._release_methods)), (), {})
+        token: int = await call(self._client, next(iter(self._roles.release_methods)), (), {})
         if not _is_acquired(token):
             message = "not acquired: another client reinitialized the object (__concoordinit__)"
             raise RuntimeError(message)

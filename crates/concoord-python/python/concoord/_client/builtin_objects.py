@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from concoord._client.lock_proxy import Holder, native
 from concoord._client.pages import with_pages
 from concoord._client.proxy import Proxy, class_from
 from concoord._client.source import class_name
-from concoord._concoord import LocalObject, builtin_interface
+from concoord._concoord import LocalObject, builtin_interface, builtin_roles
 from concoord._interface import INIT, parse_interface
 
 if TYPE_CHECKING:
@@ -18,22 +18,22 @@ if TYPE_CHECKING:
     from concoord._interface import Interface
 
 
-RELEASE_METHODS = {
-    "Lock": {"acquire": "release"},
-    "RLock": {"acquire": "release"},
-    "Semaphore": {"acquire": "release"},
-    "BoundedSemaphore": {"acquire": "release"},
-    "Condition": {"acquire": "release"},
-    "Election": {"campaign": "resign"},
-    "ReadWriteLock": {"acquire_write": "release_write", "acquire_read": "release_read"},
-}
-"""For each class: its methods that acquire, and for each of them the method that releases.
-
-`with` uses the first pair.
-"""
-
 PROPERTIES = {"Barrier": ("parties", "n_waiting", "broken")}
 """For each class: methods that are properties, as in Python's own class."""
+
+
+class Roles(NamedTuple):
+    """The roles that the stubs of `concoord.object` declare for the methods of a class."""
+
+    release_methods: dict[str, str]
+    """The methods that acquire, and for each of them the method that releases.
+
+    `with` uses the first pair. There is none if objects of the class can't be held.
+    """
+    releasing: list[str]
+    """All methods that release."""
+    token_methods: dict[str, str]
+    """The methods that reacquire, and for each of them the method that returns the new token."""
 
 
 class Local:
@@ -68,11 +68,11 @@ class LocalHolder(Local):
 
     __slots__ = ()
 
-    _release_methods: ClassVar[dict[str, str]] = {}
+    _roles: ClassVar[Roles]
 
     def _use(self, native: LocalObject) -> None:
         self._object = native
-        release_methods = self._release_methods
+        release_methods = self._roles.release_methods
 
         def call(method: str, /, *args: Any, **kwargs: Any) -> Any:
             result = native.call(method, *args, **kwargs)
@@ -83,17 +83,17 @@ class LocalHolder(Local):
 
     def __enter__(self) -> bool:
         """Acquire."""
-        return bool(self._call(next(iter(self._release_methods))))
+        return bool(self._call(next(iter(self._roles.release_methods))))
 
     def __exit__(self, *_: object) -> None:
         """Release."""
-        self._call(next(iter(self._release_methods.values())))
+        self._call(next(iter(self._roles.release_methods.values())))
 
 
 def local_class(name: str) -> Any:
     """Create the local class of a built-in object."""
     interface = interface_by_name(name)
-    cls = _class(interface, LocalHolder if name in RELEASE_METHODS else Local, "object")
+    cls = _class(interface, base_class(roles_by_name(name), Local, LocalHolder), "object")
     # `str()` of a local object calls the object. `str()` of a proxy only names the object.
     for text in {"__repr__", "__str__"}.intersection(method.name for method in interface.methods):
         setattr(cls, text, _text(text))
@@ -102,30 +102,37 @@ def local_class(name: str) -> Any:
 
 def proxy_class(name: str) -> Any:
     """Create the proxy class of a built-in object."""
-    cls = _class(interface_by_name(name), Holder if name in RELEASE_METHODS else Proxy, "proxy")
-    pairs = RELEASE_METHODS.get(name, {})
-    for method in {*pairs, *pairs.values(), "release_all"} if pairs else ():
-        if method in cls.__dict__:
-            setattr(cls, method, native(getattr(cls, method)))
+    roles = roles_by_name(name)
+    cls = _class(interface_by_name(name), base_class(roles, Proxy, Holder), "proxy")
+    for method in *roles.release_methods, *roles.releasing:
+        setattr(cls, method, native(getattr(cls, method)))
     return cls
 
 
 def interface_by_name(name: str) -> Interface:
     """Return the interface of a built-in class. Raise `AttributeError` if it does not exist."""
-    return parse_interface(builtin_interface(f"concoord.object.{name.lower()}.{name}"))
+    return parse_interface(builtin_interface(_dotted(name)))
 
 
-def with_release_methods(base: type, name: str) -> type:
-    """Derive a class from `base` that has the `RELEASE_METHODS` of the named class."""
-    return type(
-        base.__name__, (base,), {"__slots__": (), "_release_methods": RELEASE_METHODS[name]}
-    )
+def roles_by_name(name: str) -> Roles:
+    """Return the roles of a built-in class. Raise `AttributeError` if it does not exist."""
+    acquiring, releasing, reacquiring = builtin_roles(_dotted(name))
+    return Roles(dict(acquiring), releasing, dict(reacquiring))
+
+
+def base_class(roles: Roles, plain: type, holder: type) -> type:
+    """Return `plain`, or for objects that can be held, a subclass of `holder` with these roles."""
+    if not roles.release_methods:
+        return plain
+    return type(holder.__name__, (holder,), {"__slots__": (), "_roles": roles})
+
+
+def _dotted(name: str) -> str:
+    return f"concoord.object.{name.lower()}.{name}"
 
 
 def _class(interface: Interface, base: type, package: str) -> Any:
     name = class_name(interface)
-    if name in RELEASE_METHODS:
-        base = with_release_methods(base, name)
     cls = with_pages(class_from(interface, base, f"concoord.{package}.{name.lower()}"))
     for attribute in PROPERTIES.get(name, ()):
         setattr(cls, attribute, property(getattr(cls, attribute)))

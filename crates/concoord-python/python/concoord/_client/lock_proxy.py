@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import weakref
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord._client.ownership import closed_client, earlier_token, has_to_release, held_token
 from concoord._client.proxy import Proxy
@@ -43,8 +43,6 @@ class Holder(Proxy):
     """
 
     __slots__ = ("_borrowed", "_earlier_token", "_on_lost")
-
-    _release_methods: ClassVar[dict[str, str]] = {}
 
     def __init__(
         self,

@@ -17,11 +17,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
-from concoord._client.builtin_objects import (
-    RELEASE_METHODS,
-    interface_by_name,
-    with_release_methods,
-)
+from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.pages import with_pages
 from concoord._client.proxy import class_from
 from concoord._interface import interface_of
@@ -52,8 +48,7 @@ def _class_from(interface: Interface, base: type) -> Any:
 def __getattr__(name: str) -> Any:
     """Create the proxy class of a built-in class at its first use."""
     interface = interface_by_name(name)
-    base: type = Proxy
-    if name in RELEASE_METHODS:
-        base = with_release_methods(ConditionHolder if name == "Condition" else Holder, name)
+    holder = ConditionHolder if name == "Condition" else Holder
+    base = base_class(roles_by_name(name), Proxy, holder)
     globals()[name] = proxy = with_pages(_class_from(interface, base), is_awaited=True)
     return proxy
