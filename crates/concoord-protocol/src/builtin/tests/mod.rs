@@ -15,7 +15,10 @@ fn inconsistent_methods(declaration: &Declaration) -> Vec<&'static str> {
     let has_parameter = |method: &str, name: &str| {
         interface.method(method).is_some_and(|it| it.parameters.iter().any(|it| it.name == name))
     };
-    let releases = |name: &str, wanted: bool| matches!(declaration.role(name), Some(Role::Releases { all, .. }) if all == wanted);
+    let releases = |name: &str, wanted: bool| {
+        let role = declaration.role(name);
+        matches!(role, Some(Role::Releases { all, .. }) if all == wanted)
+    };
     let is_named = |name: &str, wanted: Option<bool>| {
         declaration.roles().iter().any(|(_, role)| {
             matches!(*role, Role::Acquires { release, shared, .. }

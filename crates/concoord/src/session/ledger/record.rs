@@ -175,7 +175,8 @@ impl ObjectRecord {
         }
     }
 
-    /// Turns the caller's entries that the method `exclusive` releases into one that `shared` releases.
+    /// Turns the caller's entries that the method `exclusive` releases into one that `shared`
+    /// releases.
     pub(super) fn downgrade(
         &mut self,
         caller: u64,
