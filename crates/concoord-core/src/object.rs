@@ -162,9 +162,9 @@ pub enum Reply {
     },
 }
 
-impl From<Value> for Reply {
-    fn from(value: Value) -> Self {
-        Self::Value(value)
+impl<T: Into<Value>> From<T> for Reply {
+    fn from(value: T) -> Self {
+        Self::Value(value.into())
     }
 }
 

@@ -1,5 +1,7 @@
 //! The interfaces of classes: their methods and parameters.
 
+mod builder;
+
 use serde::{Deserialize, Serialize};
 
 use crate::value::{Arguments, Exception, Value};

@@ -9,6 +9,7 @@
 //! The decoder accepts untrusted bytes. It never panics, never nests deeper than
 //! [`VALUE_DEPTH_MAX`], and never allocates more than a small multiple of the size of its input.
 
+mod convert;
 mod encoded;
 mod instance;
 pub mod spelling;
@@ -19,6 +20,7 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 use num_bigint::{BigInt, Sign};
 
+pub use self::convert::FromValue;
 pub use self::encoded::EncodedArguments;
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};

@@ -4,13 +4,13 @@ use std::cell::OnceCell;
 
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::value::{
-    Arguments, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
+    Arguments, EncodedArguments, Exception, FromValue, SizeLimit, Value, ValueError, ValueWriter,
 };
 use concoord_protocol::version::{Version, Versions};
 use num_bigint::BigInt;
 
-/// A method with its arguments. The accessors return the value of the parameter at a position (from
-/// 0), or `None` if the call uses its default.
+/// A method with its arguments. [`BoundCall::get`] returns them by name. The other accessors return
+/// the value of the parameter at a position (from 0), or `None` if the call uses its default.
 pub struct BoundCall<'a> {
     interface: &'static Interface,
     method: &'static Method,
@@ -95,6 +95,25 @@ impl<'a> BoundCall<'a> {
     #[must_use]
     pub fn method(&self) -> &'static str {
         &self.method.name
+    }
+
+    /// Returns the argument of a parameter as a Rust type. An optional parameter that the call
+    /// omits has the value `None`, so read it as an `Option`.
+    ///
+    /// # Errors
+    /// `TypeError` if the argument does not convert. `NameError` if the method has no such
+    /// parameter.
+    pub fn get<'b, T: FromValue<'b>>(&'b self, parameter: &str) -> Result<T, Exception> {
+        let (class, method) = (self.interface.class_name(), self.method());
+        let Some(at) = self.method.parameters.iter().position(|it| it.name == parameter) else {
+            let words = format!("{class}.{method}() declares no parameter '{parameter}'");
+            return Err(Exception::builtin("NameError", words));
+        };
+        self.value(at).unwrap_or(&Value::None).to().ok_or_else(|| {
+            let words =
+                format!("{class}.{method}() argument '{parameter}' must be {}", T::expected());
+            Exception::builtin("TypeError", words)
+        })
     }
 
     /// Returns the exception for a method that the interface declares, but the class lacks.
