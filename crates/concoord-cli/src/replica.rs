@@ -15,7 +15,7 @@ use concoord_auth::{Credentials, KeyStore};
 use concoord_core::builtin;
 use concoord_protocol::address::Address;
 use concoord_server::RunError;
-use concoord_server::net::own_address::local_address;
+use concoord_server::net::own_address::names_only_this_host;
 use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
 use concoord_server::observe::logging;
 use concoord_server::storage::{is_unlocked, stored_class};
@@ -172,6 +172,9 @@ pub(crate) fn run(
     let may_create = is_new && !options.learner && !options.witness;
     // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
     let boot = boot_text.filter(|_| config.founders.is_empty());
+    if let Err(error) = concoord_os::raise_file_limit() {
+        tracing::debug!("the limit on open files can't be raised: {error}");
+    }
     runtime()?.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
@@ -220,10 +223,9 @@ fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Fail
     let path = credentials.path();
     // A new key would not match the key of another host. So create the default file only if `-b`
     // names no other host: the first replica may be about to start here, with the same file.
-    let is_local = |boot: &Bootstrap| boot.entries().iter().all(|it| local_address(it).is_some());
     match (credentials, boot) {
         (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
-        (_, Some(boot)) if !path.exists() && !is_local(boot) => {
+        (_, Some(boot)) if !path.exists() && !names_only_this_host(boot) => {
             return Err(Failure::failed(format!(
                 "{} does not exist, and all replicas need the same key. Run this on a host that has \
                  the key, or on any host if the cluster is new: `concoord key show | ssh HOST \
@@ -393,26 +395,14 @@ fn configure(
     object: ObjectSpec,
 ) -> ReplicaConfig {
     let mut config = ReplicaConfig::new(address, object);
-    if let Some(boot) = boot {
-        let mut entries = boot.entries();
-        if entries.len() == 1 || !entries.contains(&config.advertise) {
-            // The list names only other replicas: join their cluster.
-            config.bootstrap = boot.addresses().into_iter().map(Address::Ip).collect();
-            config.join_names = boot.has_names().then_some(boot);
-        } else if options.learner || options.witness {
-            // A learner or a witness can't found a cluster, so it joins through the others.
-            entries.retain(|other| *other != config.advertise);
-            config.bootstrap = entries;
-        } else {
-            // The list contains this replica, which makes it a founder.
-            config.founders = entries;
-        }
-    }
     config.removes_durable = options.dead_timeout.is_some();
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
     config.learner = options.learner;
+    if let Some(boot) = boot {
+        config.join(boot);
+    }
     config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
     config

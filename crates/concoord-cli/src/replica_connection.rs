@@ -41,7 +41,7 @@ impl ReplicaConnection {
         for address in bootstrap.look_up(limit)? {
             let greeted = runtime.block_on(within(limit.min(CONNECT_TIMEOUT), async {
                 let (stream, channel) =
-                    concoord::tokio::connect(address.into(), credentials.clone(), limit).await?;
+                    concoord::tokio::connect(address.into(), bootstrap.clone(), limit).await?;
                 greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {

@@ -7,6 +7,9 @@ pub(crate) mod driver;
 pub(crate) mod inbox;
 #[cfg(not(feature = "dns"))]
 pub(crate) mod no_dns;
+pub(crate) mod node_config;
+pub(crate) mod node_error;
+pub(crate) mod node_thread;
 pub(crate) mod process_watch;
 pub(crate) mod replica_handle;
 pub(crate) mod run_error;

@@ -12,6 +12,7 @@ use concoord_protocol::address::Address;
 
 use crate::Error;
 use crate::names::{self, DNS_PORT, parse_name};
+use crate::transport::MemoryConnector;
 
 /// The port of an address without a port.
 pub(crate) const DEFAULT_PORT: u16 = 14000;
@@ -43,6 +44,8 @@ pub struct Bootstrap {
     /// The DNS servers to ask; empty for those of this host.
     pub(crate) servers: Vec<SocketAddr>,
     pub(crate) credentials: Credentials,
+    /// The replica in this process. A client that has one connects to no other.
+    pub(crate) local: Option<MemoryConnector>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,7 +99,14 @@ impl Bootstrap {
             Some((source, list)) => parse_servers(source, list)?,
             None => Vec::new(),
         };
-        Ok(Self { endpoints, servers, credentials: Credentials::find(key_file) })
+        Ok(Self { endpoints, servers, credentials: Credentials::find(key_file), local: None })
+    }
+
+    /// Returns the bootstrap of a replica in this process. Messages call it by its `address`.
+    #[must_use]
+    pub fn local(address: SocketAddr, connector: MemoryConnector) -> Self {
+        let endpoints = vec![Endpoint::Address(address)];
+        Self { endpoints, local: Some(connector), ..Self::default() }
     }
 
     /// Returns where the key or token of the client is.
@@ -120,7 +130,7 @@ impl Bootstrap {
                 Endpoint::Name { host: (**host).into(), port: Some(*port) }
             }
         };
-        Self { endpoints: vec![endpoint], ..self.clone() }
+        Self { endpoints: vec![endpoint], local: None, ..self.clone() }
     }
 
     /// Returns whether the bootstrap contains domain names.

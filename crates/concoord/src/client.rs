@@ -187,10 +187,20 @@ impl Client {
     }
 
     fn new(process: fn() -> u32, bootstrap: &str, options: Options) -> Result<Self, Error> {
-        let bootstrap: Bootstrap = bootstrap.parse()?;
+        Ok(Self::in_process(process, bootstrap.parse()?, options))
+    }
+
+    /// Like [`Client::lazy`], with a parsed bootstrap. The crate `concoord-server` uses this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(bootstrap: Bootstrap, options: Options) -> Self {
+        Self::in_process(std::process::id, bootstrap, options)
+    }
+
+    fn in_process(process: fn() -> u32, bootstrap: Bootstrap, options: Options) -> Self {
         let session = Session::new(bootstrap.clone(), options.class.clone());
         let process_state = ProcessState::new(process(), session);
-        Ok(Self { bootstrap, options, process, process_state })
+        Self { bootstrap, options, process, process_state }
     }
 
     fn connect_in(

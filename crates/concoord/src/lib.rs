@@ -129,7 +129,7 @@ pub use concoord_protocol::call::{Guard, ObjectName, Refusal};
 pub use concoord_protocol::interface::{Interface, Method, Parameter, ParameterKind};
 pub use concoord_protocol::message::Status;
 pub use concoord_protocol::value::{
-    Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value, ValueError,
+    Arguments, Exception, ExceptionDetails, FromValue, Instance, InstanceKind, Value, ValueError,
 };
 pub use error::{Attempts, Error};
 #[doc(hidden)]

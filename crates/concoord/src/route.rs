@@ -144,7 +144,8 @@ pub(crate) struct Route {
 impl Route {
     pub(crate) fn new(bootstrap: Bootstrap) -> Self {
         let found = bootstrap.names().map(|_| Vec::new()).collect();
-        Self { bootstrap, found, ..Self::default() }
+        let bootstrap_only = bootstrap.local.is_some();
+        Self { bootstrap, found, bootstrap_only, ..Self::default() }
     }
 
     /// Starts to look up all names, for a caller that needs only the addresses.

@@ -18,7 +18,7 @@ use ::tokio::net::TcpStream;
 use ::tokio::sync::{mpsc, oneshot};
 use ::tokio::time::{Instant, sleep, timeout};
 use bytes::BytesMut;
-use concoord_auth::{Channel, Credentials};
+use concoord_auth::Channel;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
 use concoord_protocol::operation::Operation;
@@ -29,7 +29,7 @@ use crate::names;
 use crate::resource::LedgerHandle;
 use crate::route::{Dial, Route};
 use crate::session::{NewCall, Query, RELEASE_TIMEOUT, Reply, Session, SessionHealth, Ticket};
-use crate::transport::{connect_on_same_host, tls_channel};
+use crate::transport::{AsyncStream, connect_on_same_host, tls_channel};
 use crate::{Arguments, CallOptions, Error, Interface, Options, Status, Value, reply};
 
 /// How often the task wakes the session while nothing happens.
@@ -85,7 +85,12 @@ impl Client {
     /// # Errors
     /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Denied`].
     pub async fn connect(bootstrap: &str, options: Options) -> Result<Self, Error> {
-        let bootstrap = bootstrap.parse::<Bootstrap>()?;
+        Self::connect_to(bootstrap.parse()?, options).await
+    }
+
+    /// Like [`Client::connect`], with a parsed bootstrap. The crate `concoord-server` uses this.
+    #[doc(hidden)]
+    pub async fn connect_to(bootstrap: Bootstrap, options: Options) -> Result<Self, Error> {
         let session = Session::new(bootstrap.clone(), options.class.clone());
         Self::start(session, bootstrap, options).await
     }
@@ -347,14 +352,14 @@ enum Socket {
     /// The channel decrypts `arrived` into `inbox`.
     Open {
         link: u64,
-        stream: TcpStream,
+        stream: AsyncStream,
         channel: Channel,
         arrived: BytesMut,
         inbox: BytesMut,
     },
 }
 
-type ConnectResult = io::Result<(TcpStream, Channel)>;
+type ConnectResult = io::Result<(AsyncStream, Channel)>;
 
 /// The index of a name in the bootstrap, and its addresses.
 type LookUpResult = (usize, Result<Vec<SocketAddr>, String>);
@@ -495,7 +500,7 @@ impl Driver {
     fn drive(&mut self, socket: &mut Socket, bootstrap: &Bootstrap) -> Option<Duration> {
         let now = self.clock_start.elapsed();
         if let Socket::Open { link, stream, channel, .. } = socket {
-            self.session.write(now, *link, channel, |bytes| stream.try_write(bytes));
+            self.session.write(now, *link, channel, |bytes| stream.writer.try_write(bytes));
         }
         if matches!(socket, Socket::Open { link, .. } if *link != self.session.link_number()) {
             *socket = Socket::Closed;
@@ -508,7 +513,7 @@ impl Driver {
             match self.session.dial(now) {
                 Dial::LookUp => self.look_up(bootstrap),
                 Dial::Connect { address, within } => {
-                    let connecting = connect(address, bootstrap.credentials().clone(), within);
+                    let connecting = connect(address, bootstrap.clone(), within);
                     *socket = Socket::Connecting(Box::pin(connecting));
                     return self.session.wake_at();
                 }
@@ -546,10 +551,11 @@ impl Driver {
         let Socket::Open { link, stream, mut channel, .. } = socket else { return };
         let write_all = async {
             let mut is_blocked = true;
-            while is_blocked && stream.writable().await.is_ok() {
+            while is_blocked && stream.writer.writable().await.is_ok() {
                 let now = self.clock_start.elapsed();
-                is_blocked =
-                    self.session.write(now, link, &mut channel, |bytes| stream.try_write(bytes));
+                is_blocked = self
+                    .session
+                    .write(now, link, &mut channel, |bytes| stream.writer.try_write(bytes));
             }
         };
         // Without this message, the cluster expires the session later.
@@ -565,7 +571,7 @@ impl Socket {
             Self::Open { stream, channel, arrived, .. } => {
                 let wants_to_write = wants_to_write || channel.has_output();
                 arrived.reserve(READ_BYTES);
-                let (mut reader, writer) = stream.split();
+                let AsyncStream { reader, writer } = stream;
                 ::tokio::select! {
                     read = reader.read_buf(arrived) => SocketEvent::Read(read),
                     _ = writer.writable(), if wants_to_write => SocketEvent::Writable,
@@ -575,17 +581,17 @@ impl Socket {
     }
 }
 
-/// Opens a socket to one replica. The program `concoord` uses this, too.
+/// Opens a connection to one replica. The program `concoord` uses this, too.
 #[doc(hidden)]
-pub async fn connect(
-    address: Address,
-    credentials: Credentials,
-    within: Duration,
-) -> ConnectResult {
+pub async fn connect(address: Address, bootstrap: Bootstrap, within: Duration) -> ConnectResult {
+    if let Some(local) = &bootstrap.local {
+        return Ok((local.connect()?.into(), Channel::unix_client(None)));
+    }
+    let credentials = bootstrap.credentials();
     let address = resolve(&address, within).await?;
-    match connect_on_same_host(address, &credentials) {
-        Ok((stream, channel)) => Ok((TcpStream::from_std(stream)?, channel)),
-        Err(_) => Ok((connect_by_tcp(address, within).await?, tls_channel(&credentials)?)),
+    match connect_on_same_host(address, credentials) {
+        Ok((stream, channel)) => Ok((TcpStream::from_std(stream)?.into(), channel)),
+        Err(_) => Ok((connect_by_tcp(address, within).await?.into(), tls_channel(credentials)?)),
     }
 }
 

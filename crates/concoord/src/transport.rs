@@ -1,4 +1,5 @@
-//! The two ways from a client to a replica: a Unix socket on the same host, and TLS.
+//! The ways from a client to a replica: memory in the same process, a Unix socket on the same host,
+//! and TLS.
 //!
 //! A Unix socket takes less processor time, and needs no key: the kernel tells each end the user of
 //! the other one. The socket's name contains the address of the replica.
@@ -11,12 +12,24 @@
 //! The client reads its key file for each connection. So it follows a key rotation without a
 //! restart.
 
+#[cfg(feature = "tokio")]
+mod async_stream;
+mod blocking_stream;
+mod memory;
+
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixListener;
 
 use concoord_auth::{Channel, Credentials, KEY_FILE_VARIABLE, User};
 use rustix::process::{Uid, geteuid};
+
+#[cfg(feature = "tokio")]
+pub use self::async_stream::{AsyncStream, ReadHalf, WriteHalf};
+pub(crate) use self::blocking_stream::BlockingStream;
+pub use self::memory::{
+    MemoryConnector, MemoryListener, MemoryStream, PipeReader, PipeWriter, block_on,
+};
 
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
 /// The listener does not block.

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use concoord::transport::{AsyncStream, ReadHalf, WriteHalf};
 use concoord_auth::Channel;
 use concoord_protocol::limits::{
     FRAME_BYTES_PER_SECOND_MIN, FRAME_TIMEOUT, PEER_UNREAD_BYTES_MAX, SMALL_FRAME_BYTES,
@@ -21,8 +22,6 @@ use concoord_protocol::limits::{
 use concoord_protocol::message::{FrameError, HEADER_BYTES, announced, take_frame, write_frame};
 use serde::Serialize;
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
@@ -75,7 +74,7 @@ impl FrameBudget {
 }
 
 /// The reading end of a socket, with the bytes of the next frame that have arrived.
-pub struct Reader<R = OwnedReadHalf> {
+pub struct Reader<R = ReadHalf> {
     socket: R,
     /// Decrypts what arrives. The socket of a worker has none.
     connection: Option<Rc<Connection>>,
@@ -223,7 +222,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
 /// The writing end of a socket, with the bytes that were not sent yet.
 pub struct Connection {
-    socket: OwnedWriteHalf,
+    socket: WriteHalf,
     channel: RefCell<Channel>,
     /// The bytes that the channel has not taken yet.
     out: RefCell<BytesMut>,
@@ -242,8 +241,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream, channel: Channel) -> (Rc<Self>, Reader) {
-        let (reader, socket) = stream.into_split();
+    pub(crate) fn new(stream: AsyncStream, channel: Channel) -> (Rc<Self>, Reader) {
+        let AsyncStream { reader, writer: socket } = stream;
         let connection = Self {
             socket,
             channel: channel.into(),
@@ -368,9 +367,9 @@ impl Connection {
         }
     }
 
-    /// Returns the address of the other end. A Unix socket has none.
+    /// Returns the address of the other end. Only a TCP connection has one.
     pub(crate) fn peer_address(&self) -> Option<std::net::SocketAddr> {
-        self.socket.peer_addr().ok()
+        self.socket.peer_address()
     }
 
     /// Closes the connection. From now on nothing is sent or delivered.

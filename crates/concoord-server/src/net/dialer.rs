@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::tokio::resolve;
-use concoord::transport::open_unix_socket;
+use concoord::transport::{AsyncStream, open_unix_socket};
 use concoord_auth::{Channel, ClusterKey, Identity, Token};
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::FRAME_BYTES_MAX;
@@ -66,7 +66,7 @@ impl DialError {
 
 /// Sends a hello to a replica, and returns its welcome with both ends of the connection.
 pub async fn greet(
-    stream: TcpStream,
+    stream: AsyncStream,
     channel: Channel,
     hello: &Hello,
 ) -> Result<(Rc<Connection>, Reader, Welcome), ReadError> {
@@ -129,7 +129,7 @@ impl Dialer {
                 Err(_) => (self.connect(address).await?, Channel::tls_client(&token)),
             };
             let hello = Hello::Peer(self.replica.hello(purpose));
-            let (connection, reader, welcome) = match greet(stream, channel, &hello).await {
+            let (connection, reader, welcome) = match greet(stream.into(), channel, &hello).await {
                 Ok((.., Welcome::Denied(_))) => continue,
                 Err(error) if error.is_wrong_key() => continue,
                 greeted => greeted?,

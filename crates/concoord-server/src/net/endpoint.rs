@@ -29,7 +29,8 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     pub(crate) fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
         let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
-        let listener = Rc::new(Listener::new(tcp, metrics, &config.advertise)?);
+        let local = std::mem::take(&mut config.local_clients);
+        let listener = Rc::new(Listener::new(tcp, local, metrics, &config.advertise)?);
         let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);
         let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
         Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })

@@ -9,17 +9,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord::transport::listen_on_same_host;
+use concoord::transport::{AsyncStream, MemoryListener, listen_on_same_host};
 use concoord_auth::{Channel, Identity};
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
 use concoord_protocol::message::{Hello, PREAMBLE, Welcome, read_message};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, geteuid, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::{AbortHandle, JoinError, JoinSet, yield_now};
@@ -61,6 +61,8 @@ pub(crate) struct Listener {
     tcp: TcpListener,
     /// For clients of this host. They use TCP if there is none.
     same_host: Option<UnixListener>,
+    /// For clients of this process.
+    same_process: MemoryListener,
     /// For `--metrics`.
     metrics: Option<TcpListener>,
     /// The address that clients know.
@@ -72,6 +74,7 @@ impl Listener {
     /// these clients use the `advertised` one, or 127.0.0.1 if that is not local.
     pub(crate) fn new(
         tcp: TcpListener,
+        same_process: MemoryListener,
         metrics: Option<TcpListener>,
         advertised: &Address,
     ) -> io::Result<Self> {
@@ -84,7 +87,7 @@ impl Listener {
         if let Err(error) = &same_host {
             tracing::warn!("clients of this host use TLS, so they need a key or token: {error}");
         }
-        Ok(Self { tcp, same_host: same_host.ok(), metrics, address })
+        Ok(Self { tcp, same_host: same_host.ok(), same_process, metrics, address })
     }
 
     /// Returns the address at which other hosts connect.
@@ -99,26 +102,45 @@ impl Listener {
             Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
                 let (stream, _) = accepted?;
-                let source = Source::User(stream.peer_cred()?.uid());
+                let uid = stream.peer_cred()?.uid();
                 // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the
                 // rest of the server needs only one type.
                 let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
-                return Ok(Accepted { stream, source, is_for_metrics: false });
+                return Ok(Accepted::Local { stream: stream.into(), uid });
+            }
+            stream = self.same_process.accept() => {
+                return Ok(Accepted::Local { stream: stream.into(), uid: geteuid().as_raw() });
             }
         };
         let (stream, from) = accepted?;
         if let Err(error) = set_options(&stream) {
             tracing::debug!("{from} has closed its connection: {error}");
         }
-        Ok(Accepted { stream, source: Source::Host(from.ip().to_canonical()), is_for_metrics })
+        Ok(Accepted::Tcp { stream, ip: from.ip().to_canonical(), is_for_metrics })
     }
 }
 
 /// A connection from which nothing was read yet.
-struct Accepted {
-    stream: TcpStream,
-    source: Source,
-    is_for_metrics: bool,
+enum Accepted {
+    /// From a user of this host: by the Unix socket, or from this process.
+    Local {
+        stream: AsyncStream,
+        uid: u32,
+    },
+    Tcp {
+        stream: TcpStream,
+        ip: IpAddr,
+        is_for_metrics: bool,
+    },
+}
+
+impl Accepted {
+    const fn source(&self) -> Source {
+        match self {
+            Self::Local { uid, .. } => Source::User(*uid),
+            Self::Tcp { ip, .. } => Source::Host(*ip),
+        }
+    }
 }
 
 /// A connection that has sent a valid token and its hello.
@@ -178,7 +200,7 @@ impl Acceptor {
                             // The task closes its socket when it runs next.
                             yield_now().await;
                         }
-                        strangers.add(accepted.source, Rc::clone(&self).handshake(accepted));
+                        strangers.add(accepted.source(), Rc::clone(&self).handshake(accepted));
                     }
                     Err(error) => {
                         tracing::warn!("a connection can't be accepted: {error}");
@@ -191,33 +213,39 @@ impl Acceptor {
 
     /// Serves a stranger. Returns the connection if it identifies itself in time.
     async fn handshake(self: Rc<Self>, accepted: Accepted) -> Option<Authenticated> {
-        let Accepted { stream, source, is_for_metrics } = accepted;
+        let source = accepted.source();
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let first = timeout_at(deadline, first_byte(&stream)).await.ok()?.ok()?;
-        let channel = match source {
-            Source::User(_) => Channel::default(),
-            // All HTTP methods begin with a capital letter. TLS begins with 0x16.
-            Source::Host(ip) if is_for_metrics || first.is_ascii_uppercase() => {
-                let client = if is_for_metrics {
-                    HttpClient::Monitoring
-                } else if ip.is_loopback() || ip == self.listener.address.ip() {
-                    HttpClient::SameHost
-                } else {
-                    HttpClient::OtherHost
-                };
-                let status = || self.clients.status();
-                let metrics = || self.metrics.to_text(&status());
-                http_endpoints::serve(stream, client, status, metrics).await;
-                return None;
+        let (stream, channel) = match accepted {
+            Accepted::Local { stream, .. } => (stream, Channel::default()),
+            Accepted::Tcp { stream, ip, is_for_metrics } => {
+                let first = timeout_at(deadline, first_byte(&stream)).await.ok()?.ok()?;
+                // All HTTP methods begin with a capital letter. TLS begins with 0x16.
+                if is_for_metrics || first.is_ascii_uppercase() {
+                    self.serve_http(stream, ip, is_for_metrics).await;
+                    return None;
+                }
+                (stream.into(), self.keys.channel())
             }
-            Source::Host(_) => self.keys.channel(),
         };
         timeout_at(deadline, self.authenticate(stream, channel, source)).await.ok()?
     }
 
+    async fn serve_http(&self, stream: TcpStream, ip: IpAddr, is_for_metrics: bool) {
+        let client = if is_for_metrics {
+            HttpClient::Monitoring
+        } else if ip.is_loopback() || ip == self.listener.address.ip() {
+            HttpClient::SameHost
+        } else {
+            HttpClient::OtherHost
+        };
+        let status = || self.clients.status();
+        let metrics = || self.metrics.to_text(&status());
+        http_endpoints::serve(stream, client, status, metrics).await;
+    }
+
     async fn authenticate(
         &self,
-        stream: TcpStream,
+        stream: AsyncStream,
         channel: Channel,
         source: Source,
     ) -> Option<Authenticated> {

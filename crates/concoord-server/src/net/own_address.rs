@@ -3,7 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
+use concoord::Bootstrap;
 use concoord_protocol::address::Address;
+
+/// Returns whether all addresses and names belong to this host. This blocks like [`local_address`].
+#[must_use]
+pub fn names_only_this_host(bootstrap: &Bootstrap) -> bool {
+    bootstrap.entries().iter().all(|entry| local_address(entry).is_some())
+}
 
 /// Resolves an address. Returns `None` unless all its IP addresses belong to this host. If a name
 /// has IPv4 addresses, its IPv6 addresses are ignored. This blocks while the C library looks up a

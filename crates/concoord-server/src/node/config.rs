@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::Bootstrap;
+use concoord::transport::MemoryListener;
 use concoord_auth::Credentials;
 use concoord_core::builtin;
 use concoord_core::format::durable::Snapshot;
@@ -53,6 +54,8 @@ pub struct ReplicaConfig {
     pub audit_log: Option<PathBuf>,
     /// A socket that serves metrics to other hosts. It must not block.
     pub metrics: Option<TcpListener>,
+    /// Accepts the clients of this process.
+    pub local_clients: MemoryListener,
     /// The hosted objects.
     pub object: ObjectSpec,
     /// Silence after which a session expires.
@@ -185,6 +188,7 @@ impl ReplicaConfig {
             key_file: Credentials::find(None).path(),
             audit_log: None,
             metrics: None,
+            local_clients: MemoryListener::default(),
             object,
             session_timeout: limits::SESSION_TIMEOUT,
             dead_timeout: limits::DEAD_TIMEOUT,
@@ -197,6 +201,23 @@ impl ReplicaConfig {
             dns: None,
             #[cfg(feature = "route53")]
             route53: None,
+        }
+    }
+
+    /// Names the replicas to join, or to found a cluster with. Set `learner` before.
+    pub fn join(&mut self, replicas: Bootstrap) {
+        let mut entries = replicas.entries();
+        if entries.len() == 1 || !entries.contains(&self.advertise) {
+            // The list names only other replicas: join their cluster.
+            self.bootstrap = replicas.addresses().into_iter().map(Address::Ip).collect();
+            self.join_names = replicas.has_names().then_some(replicas);
+        } else if self.learner || self.object.witness {
+            // A learner or a witness can't found a cluster, so it joins through the others.
+            entries.retain(|other| *other != self.advertise);
+            self.bootstrap = entries;
+        } else {
+            // The list contains this replica, which makes it a founder.
+            self.founders = entries;
         }
     }
 

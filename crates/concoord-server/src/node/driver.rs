@@ -71,8 +71,6 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// After `shutdown` the replica has one second to leave the view. `serving` is called once, when
 /// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
 ///
-/// Raises the limit on open files of this process to the maximum that the system allows.
-///
 /// # Errors
 /// If the replica can't start or can't continue.
 ///
@@ -85,9 +83,6 @@ pub async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     config.check()?;
-    if let Err(error) = concoord_os::raise_file_limit() {
-        tracing::debug!("the limit on open files can't be raised: {error}");
-    }
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);

@@ -1,19 +1,19 @@
 //! The I/O thread of a blocking client. It connects, sends keep-alives, and reads while no other
 //! thread waits for a reply.
 
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_auth::{Channel, Credentials};
+use concoord_auth::Channel;
 
 use super::shared::{Inbox, Shared, Socket, State, WAIT_MAX, read_next};
 use crate::bootstrap::Bootstrap;
 use crate::names;
 use crate::route::Dial;
-use crate::transport::{connect_on_same_host, tls_channel};
+use crate::transport::{BlockingStream, connect_on_same_host, tls_channel};
 
 /// How often the I/O thread checks for data while no answer is due. It does not block in a read
 /// then: otherwise the reply to a single call would wake this thread instead of the caller.
@@ -48,7 +48,7 @@ pub(super) fn run(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
                 let within = within.min(loss_due);
                 let connected = names::resolve(&address, within).and_then(|address| {
                     let left = (now + within).saturating_sub(shared.now()).max(WAIT_MIN);
-                    connect(address, bootstrap.credentials(), left)
+                    connect(address, bootstrap, left)
                 });
                 let mut state = shared.lock();
                 shared.connected(&mut state, connected);
@@ -61,7 +61,7 @@ pub(super) fn run(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
 }
 
 impl Shared {
-    fn connected(&self, state: &mut State, connected: std::io::Result<(TcpStream, Channel)>) {
+    fn connected(&self, state: &mut State, connected: std::io::Result<(BlockingStream, Channel)>) {
         let now = self.now();
         if state.closed {
             return;
@@ -105,10 +105,8 @@ impl Shared {
     fn drain(&self, state: &mut State) {
         let Some(socket) = state.socket.as_mut() else { return };
         let link = socket.link;
-        let stream = Arc::clone(&socket.stream);
         let mut inbox = std::mem::take(&mut socket.inbox);
-        let read = stream.set_nonblocking(true).and_then(|()| (&*stream).read(&mut inbox.buffer));
-        let read = stream.set_nonblocking(false).and(read);
+        let read = socket.stream.try_read(&mut inbox.buffer);
         let now = self.now();
         state.read(now, link, inbox, read);
         self.drive(state, now);
@@ -135,17 +133,19 @@ fn look_up(shared: &Arc<Shared>, bootstrap: &Bootstrap) {
 
 fn connect(
     address: SocketAddr,
-    credentials: &Credentials,
+    bootstrap: &Bootstrap,
     within: Duration,
-) -> std::io::Result<(TcpStream, Channel)> {
+) -> std::io::Result<(BlockingStream, Channel)> {
+    if let Some(local) = &bootstrap.local {
+        let stream = BlockingStream::Memory { stream: local.connect()?, timeout: WAIT_MAX };
+        return Ok((stream, Channel::unix_client(None)));
+    }
+    let credentials = bootstrap.credentials();
     let (stream, channel) = match connect_on_same_host(address, credentials) {
         Ok(connected) => connected,
         Err(_) => (connect_by_tcp(address, within)?, tls_channel(credentials)?),
     };
-    stream.set_nonblocking(false)?;
-    stream.set_read_timeout(Some(WAIT_MAX))?;
-    stream.set_write_timeout(Some(WAIT_MAX))?;
-    Ok((stream, channel))
+    Ok((BlockingStream::of_socket(stream, WAIT_MAX)?, channel))
 }
 
 fn connect_by_tcp(address: SocketAddr, within: Duration) -> std::io::Result<TcpStream> {

@@ -1,8 +1,7 @@
 //! The state that the threads of a blocking client share: the session, the socket and the replies.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::io::ErrorKind;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,6 +15,7 @@ use crate::Error;
 use crate::bootstrap::Bootstrap;
 use crate::error::Attempts;
 use crate::session::{Ledger, RELEASE_TIMEOUT, Reply, Session, Ticket};
+use crate::transport::BlockingStream;
 
 /// Maximum duration of one read, write or wait. After that, a thread checks whether it was
 /// interrupted, has timed out, or has something to write.
@@ -55,7 +55,7 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) struct Socket {
     pub(super) link: u64,
-    pub(super) stream: Arc<TcpStream>,
+    pub(super) stream: Arc<BlockingStream>,
     pub(super) channel: Channel,
     pub(super) inbox: Inbox,
 }
@@ -316,7 +316,7 @@ impl State {
     /// Writes the output of the session, until the socket would block.
     pub(super) fn write(&mut self, now: Duration) {
         if let Some(Socket { link, stream, channel, .. }) = &mut self.socket {
-            self.session.write(now, *link, channel, |bytes| (&**stream).write(bytes));
+            self.session.write(now, *link, channel, |bytes| stream.write(bytes));
         }
     }
 
@@ -360,9 +360,8 @@ impl State {
 
     pub(super) fn hang_up(&mut self) {
         if let Some(socket) = self.socket.take() {
-            // Shut the connection down, since a thread in a read or a forked child may own the
-            // socket as well. An error means that the connection is already closed.
-            drop(socket.stream.shutdown(std::net::Shutdown::Both));
+            // Dropping is not enough: a thread in a read or a forked child may own it as well.
+            socket.stream.shut_down();
         }
     }
 }
@@ -379,7 +378,7 @@ pub(super) fn read_next<'a>(
     let mut inbox = std::mem::take(&mut socket.inbox);
     state.reading = true;
     drop(state);
-    let read = (&*stream).read(&mut inbox.buffer);
+    let read = stream.read(&mut inbox.buffer);
     let mut state = shared.lock();
     state.reading = false;
     let was_signalled = read.as_ref().is_err_and(|error| error.kind() == ErrorKind::Interrupted);

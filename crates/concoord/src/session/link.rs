@@ -19,7 +19,7 @@ use crate::Error;
 use crate::error::why_unconnected;
 use crate::origin;
 use crate::route::{Dial, REFUSED};
-use crate::transport::describe_denial;
+use crate::transport::{MemoryConnector, describe_denial};
 
 /// How long an answer may take before the session asks whether the replica is alive. It doubles
 /// with each such question, since a call may take minutes.
@@ -229,6 +229,10 @@ impl Session {
     /// may be restarting.
     pub(crate) fn connect_failed(&mut self, now: Duration, error: &io::Error) {
         let Link::Connecting { address, .. } = &self.link else { return };
+        // A replica in this process that has ended never returns.
+        if self.route.bootstrap().local.as_ref().is_some_and(MemoryConnector::is_closed) {
+            return self.close();
+        }
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return self.channel_failed(now, error);
         }

@@ -1,0 +1,156 @@
+//! The settings of a node.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord::Bootstrap;
+use concoord_auth::{Credentials, KeyStore};
+use concoord_core::builtin;
+use concoord_core::classes::Classes;
+use concoord_core::object::Object;
+use concoord_protocol::address::Address;
+use concoord_protocol::limits::SESSION_TIMEOUT;
+
+use crate::net::own_address::names_only_this_host;
+use crate::node::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
+use crate::node::node_error::NodeError;
+
+/// The settings of a [`Node`](crate::Node). By default, it starts a new cluster, and keeps its state
+/// in memory.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct NodeConfig {
+    listen: String,
+    advertise: Option<String>,
+    join: Option<String>,
+    data_dir: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+    classes: Classes,
+    default_class: Option<String>,
+    session_timeout: Duration,
+    python: PathBuf,
+}
+
+impl NodeConfig {
+    /// Creates the settings of a node that listens at `"host:port"`. Port 0 selects a free port.
+    pub fn new(listen: impl Into<String>) -> Self {
+        Self {
+            listen: listen.into(),
+            advertise: None,
+            join: None,
+            data_dir: None,
+            key_file: None,
+            classes: builtin::classes(),
+            default_class: None,
+            session_timeout: SESSION_TIMEOUT,
+            python: "python3".into(),
+        }
+    }
+
+    /// Registers a class. `constructor` creates an object in its initial state, and must return the
+    /// same on all replicas. The first class is the one that calls reach if they name none.
+    ///
+    /// # Panics
+    /// If a class of that name is registered already.
+    pub fn class<T: Object + 'static>(
+        mut self,
+        constructor: impl Fn() -> T + Send + Sync + 'static,
+    ) -> Self {
+        self.default_class.get_or_insert_with(|| constructor().interface().class.clone());
+        self.classes = self.classes.with(constructor);
+        self
+    }
+
+    /// Joins the cluster of these replicas: addresses or domain names, separated by commas. Nodes
+    /// that all find their own address in the same list found a cluster together if there is none.
+    pub fn join(mut self, replicas: impl Into<String>) -> Self {
+        self.join = Some(replicas.into());
+        self
+    }
+
+    /// Writes all changes to this folder, so that acknowledged calls survive any crash.
+    pub fn data_dir(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(folder.into());
+        self
+    }
+
+    /// Reads the keys of the cluster from this file. The default is that of the command `concoord`:
+    /// `CONCOORD_KEY_FILE`, or `~/.config/concoord/keys`. The node creates a missing file, unless it
+    /// joins replicas of other hosts.
+    pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.key_file = Some(path.into());
+        self
+    }
+
+    /// Sets the `"host:port"` at which others reach the node. It is required if the node listens on
+    /// all addresses of its host, or is behind an address translation.
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise = Some(address.into());
+        self
+    }
+
+    /// Sets how long a client may be silent before its session expires. The default is 10 seconds.
+    pub const fn session_timeout(mut self, timeout: Duration) -> Self {
+        self.session_timeout = timeout;
+        self
+    }
+
+    /// Sets the interpreter that runs the Python classes of the cluster, if it has any. The default
+    /// is `python3`.
+    pub fn python(mut self, program: impl Into<PathBuf>) -> Self {
+        self.python = program.into();
+        self
+    }
+
+    /// Opens the socket and the key file, and returns the configuration of the replica.
+    pub(super) fn open(self) -> Result<(TcpListener, ReplicaConfig), NodeError> {
+        let join =
+            self.join.as_deref().map(str::parse::<Bootstrap>).transpose().map_err(invalid)?;
+        let listen = |address| {
+            let listener = TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            Ok((listener.local_addr()?, listener))
+        };
+        let (listening, listener) = listen(&self.listen).map_err(|error: std::io::Error| {
+            NodeError::Listen(format!("the node can't listen at {}: {error}", self.listen))
+        })?;
+        let advertise = match &self.advertise {
+            Some(text) => text.parse().map_err(invalid)?,
+            None => Address::Ip(listening),
+        };
+        let object = ObjectSpec {
+            class: self.default_class.unwrap_or_else(|| builtin::counter::CLASS.into()),
+            worker: WorkerSpec::python(&[self.python], Vec::new()),
+            witness: false,
+        };
+        let mut config = ReplicaConfig::new(advertise, object);
+        config.data_dir = self.data_dir;
+        config.session_timeout = self.session_timeout;
+        config.key_file = match (&self.key_file, &join) {
+            (None, Some(join)) => join.credentials().path(),
+            (given, _) => Credentials::find(given.as_deref()).path(),
+        };
+        // A new key would not match that of another host.
+        let may_create_key =
+            config.key_file.exists() || join.as_ref().is_none_or(names_only_this_host);
+        if let Some(join) = join {
+            config.join(join);
+        }
+        config.check().map_err(invalid)?;
+        if !may_create_key {
+            return Err(NodeError::Keys(format!(
+                "{} does not exist, and all replicas need the same key: copy it with `concoord key \
+                 show | ssh HOST concoord key add`",
+                config.key_file.display()
+            )));
+        }
+        KeyStore::load_or_create(&config.key_file)
+            .map_err(|error| NodeError::Keys(error.to_string()))?;
+        Ok((listener, config))
+    }
+}
+
+fn invalid(error: impl ToString) -> NodeError {
+    NodeError::Config(error.to_string())
+}

@@ -1,0 +1,199 @@
+//! A replica on a thread of the program that embeds it.
+
+use std::any::Any;
+use std::net::TcpListener;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use concoord::transport::block_on;
+use concoord::{Bootstrap, Client, Error, Options};
+use tokio::sync::{Notify, watch};
+use tokio::task::coop::unconstrained;
+
+use crate::node::config::ReplicaConfig;
+use crate::node::driver::{run, runtime};
+use crate::node::node_config::NodeConfig;
+use crate::node::node_error::NodeError;
+use crate::node::run_error::RunError;
+
+/// How long a replica that does not serve may take to say why.
+const REASON_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A replica inside this program.
+///
+/// It runs on a thread of its own, so the program needs no runtime. It installs no signal handler
+/// and no logger, and leaves the limits of the process as they are. It logs through `tracing`.
+///
+/// Dropping it does the same as [`Node::stop`].
+#[derive(Debug)]
+pub struct Node {
+    address: String,
+    /// For local clients.
+    bootstrap: Bootstrap,
+    phase: watch::Receiver<Phase>,
+    stop: Arc<Notify>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    Starting,
+    Serving,
+    /// The replica has closed its sockets and its data folder.
+    Ended(Result<(), NodeError>),
+}
+
+impl Node {
+    /// Starts a replica. It reads its data folder and joins its cluster in the background; calls
+    /// wait until it has.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or the address or the key file can't be used.
+    pub fn start(config: NodeConfig) -> Result<Self, NodeError> {
+        let failed = |error: std::io::Error| NodeError::of(&error.into());
+        let (listener, config) = config.open()?;
+        let address = config.advertise.to_string();
+        let listening = listener.local_addr().map_err(failed)?;
+        let bootstrap = Bootstrap::local(listening, config.local_clients.connector());
+        let (phase_tx, phase) = watch::channel(Phase::Starting);
+        let stop = Arc::new(Notify::new());
+        let stop_request = Arc::clone(&stop);
+        let thread = thread::Builder::new().name("concoord-node".into()).spawn(move || {
+            let serving = || serve(listener, config, phase_tx.clone(), stop_request);
+            let result = match catch_unwind(AssertUnwindSafe(serving)) {
+                Ok(result) => result.map_err(|error| NodeError::of(&error)),
+                Err(panic) => Err(NodeError::Panicked(message_of(&*panic))),
+            };
+            if let Err(error) = &result {
+                tracing::error!("{error}");
+            }
+            phase_tx.send_replace(Phase::Ended(result));
+        });
+        Ok(Self { address, bootstrap, phase, stop, thread: Some(thread.map_err(failed)?) })
+    }
+
+    /// Returns the `"host:port"` at which other replicas and clients reach this one.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns a client that reaches this replica through memory, and has the rights of an operator.
+    ///
+    /// It has its own session, and gives the guarantees of any other client. It never moves to
+    /// another replica: this one passes its calls to the leader. Once the node has ended, open calls
+    /// fail with [`Error::SessionExpired`], and later ones with [`Error::Closed`].
+    #[must_use]
+    pub fn client(&self, options: Options) -> Client {
+        Client::of(self.bootstrap.clone(), options)
+    }
+
+    /// Like [`Node::client`], for tokio. The client runs on the caller's runtime.
+    ///
+    /// # Errors
+    /// If the node does not serve within the timeout of `options`, or refuses their class.
+    pub async fn async_client(&self, options: Options) -> Result<concoord::tokio::Client, Error> {
+        concoord::tokio::Client::connect_to(self.bootstrap.clone(), options).await
+    }
+
+    /// Waits until the node has joined its cluster and has begun to serve calls.
+    ///
+    /// # Errors
+    /// Why the node has ended, if it has.
+    pub async fn serving(&self) -> Result<(), NodeError> {
+        match self.reached(|phase| !matches!(phase, Phase::Starting)).await {
+            Phase::Starting | Phase::Serving => Ok(()),
+            Phase::Ended(result) => result.and(Err(NodeError::Stopped)),
+        }
+    }
+
+    /// Like [`Node::serving`], but blocks this thread.
+    ///
+    /// # Errors
+    /// Also [`NodeError::NotServing`], after `timeout`.
+    pub fn wait_until_serving(&self, timeout: Duration) -> Result<(), NodeError> {
+        block_on(timeout, self.serving()).unwrap_or_else(|| {
+            // The replica tells each client that it refuses what it waits for.
+            let asked =
+                self.client(Options { timeout: REASON_TIMEOUT, ..Options::default() }).status();
+            let reason = match asked {
+                Ok(status) => status.reason,
+                Err(Error::Unreachable { attempts, .. }) => attempts.to_string(),
+                Err(error) => error.to_string(),
+            };
+            block_on(Duration::ZERO, self.serving()).unwrap_or(Err(NodeError::NotServing(reason)))
+        })
+    }
+
+    /// Waits until the node has ended.
+    ///
+    /// # Errors
+    /// Why it has ended, unless it was stopped.
+    pub async fn ended(&self) -> Result<(), NodeError> {
+        match self.reached(|phase| matches!(phase, Phase::Ended(_))).await {
+            Phase::Ended(result) => result,
+            Phase::Starting | Phase::Serving => unreachable!("the wait ends in no other phase"),
+        }
+    }
+
+    /// Like [`Node::ended`], but blocks this thread.
+    ///
+    /// # Errors
+    /// As for [`Node::ended`].
+    pub fn wait(&self) -> Result<(), NodeError> {
+        block_on(Duration::MAX, self.ended()).expect("the wait has no timeout")
+    }
+
+    /// Stops the node, and blocks until its address and its data folder are free.
+    ///
+    /// A leader first hands over to another replica. A node in memory leaves its cluster; one with a
+    /// data folder remains a member. The node waits one second at most for the other replicas.
+    ///
+    /// # Errors
+    /// Why the node has ended, if it had failed before.
+    pub fn stop(&self) -> Result<(), NodeError> {
+        self.stop.notify_one();
+        self.wait()
+    }
+
+    async fn reached(&self, is_reached: impl FnMut(&Phase) -> bool) -> Phase {
+        let mut phases = self.phase.clone();
+        // A task that blocks in this wait must not be made to yield to its runtime.
+        let phase = unconstrained(phases.wait_for(is_reached)).await;
+        phase.expect("the thread reports its end").clone()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.stop.notify_one();
+        // The thread has logged its error, and catches its panics.
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+/// Runs the replica on this thread. When this returns, all its tasks have ended.
+fn serve(
+    listener: TcpListener,
+    config: ReplicaConfig,
+    phase: watch::Sender<Phase>,
+    stop: Arc<Notify>,
+) -> Result<(), RunError> {
+    let runtime = runtime()?;
+    // Run it as a task. Each wake-up of the future in `block_on` costs a system call.
+    let task = runtime.spawn_local(async move {
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let serving = || drop(phase.send_replace(Phase::Serving));
+        let reason = run(listener, config, serving, stop.notified()).await?;
+        tracing::info!("{reason}");
+        Ok(())
+    });
+    runtime.block_on(task).unwrap_or_else(|error| resume_unwind(error.into_panic()))
+}
+
+fn message_of(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message").into()
+}
