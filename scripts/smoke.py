@@ -52,6 +52,9 @@ def main(wheel: Path, home: Path) -> None:
     (home / "adder.py").write_text("class Adder:\n    def add(self, a, b):\n        return a + b\n")
     assert dev("adder.Adder", call="adder.add(2, 3)") == "5"
     python("-c", IMPORT_OBJECTS)
+    # The build writes two of these stubs, and Git ignores them.
+    stubs = {file.parent.name for file in programs.parent.glob("**/concoord/*/__init__.pyi")}
+    assert stubs == {"aio", "object", "proxy"}, f"the wheel has stubs only for {stubs}"
     print(f"Python {sys.version.split()[0]}: install, start and first call took {elapsed_s:.1f} s")
 
 
