@@ -29,6 +29,8 @@ def keep_old_name(name: str) -> None:
     # All get the same `str` object, as they did in 2.0: pickle writes an object only once.
     (old,) = (old for old, new in MOVED.items() if new == name)
     module = sys.modules[old] = sys.modules[name]
+    package, _, attribute = old.rpartition(".")
+    setattr(sys.modules[package], attribute, module)
     for value in vars(module).values():
         if isinstance(value, (type, FunctionType)) and value.__module__ == name:
             value.__module__ = old
