@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio, proxy
 from concoord._host.state import RESTORE, SNAPSHOT
+from concoord._tools.program import FUNCTIONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from concoord._tools.check import Program
+    from concoord._tools.program import Program
 
 REMEDIES = {
     "host": "Get the value in the client, and pass it as an argument.",
@@ -73,7 +74,6 @@ CHANGING_METHODS = rf"""{STORING_METHODS} | extend(left)? | (\w+_)?update | pop(
     | discard | clear | sort | reverse | rotate | subtract | move_to_end"""
 CHANGING_FUNCTIONS = r"next | (set|del)attr | heapq\.heap\w+ | bisect\.insort\w* | random\.shuffle"
 PICKLE_HOOKS = (SNAPSHOT, "__getstate__", "__reduce__", "__reduce_ex__")
-FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
 Fault = tuple[str, str]
 """The name of a rule, and the problem."""
