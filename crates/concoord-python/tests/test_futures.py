@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from concoord import aio
+from concoord._client.batch import Call
 from concoord._client.builtin_objects import interface_by_name
-from concoord._client.later import AsyncProxy, BatchProxy, Call, Hub
+from concoord._client.later import AsyncProxy, BatchProxy, Hub
 from concoord._client.proxy import Proxy, class_from
 from concoord._tools.generate import main
 from concoord.exception import CallTimeoutError, UnreachableError

@@ -1,4 +1,4 @@
-"""Calls whose results are not awaited at once: batches, and proxies that return futures."""
+"""Proxies that return futures, and the thread that completes them."""
 
 from __future__ import annotations
 
@@ -6,29 +6,20 @@ import contextlib
 import os
 import threading
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from concoord._client.green import wait_for, wait_readable
+from concoord._client.batch import Call
+from concoord._client.green import wait_readable
 from concoord._client.ownership import closed_client
 from concoord._client.proxy import Proxy
 from concoord._concoord import Gather
 from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
-
     from concoord._concoord import Client
 
 BATCH_CALLS_MAX = 1000
 """How many calls a `BatchProxy` collects before it sends them."""
-
-
-class Call(NamedTuple):
-    """The method and the arguments of a call."""
-
-    method: str
-    args: tuple[Any, ...]
-    kwargs: dict[str, Any]
 
 
 class Hub:
@@ -93,74 +84,6 @@ def hub() -> Hub:
         if _hub is None or _hub.process != os.getpid():
             _hub = Hub()
         return _hub
-
-
-class Batch:
-    """The calls that a thread makes in a `with` block. They are sent together at its end.
-
-    Afterwards, `results` contains the result or the exception of each call, in the order of the
-    calls. If calls raised exceptions, the end of the block raises the first of them. All calls have
-    run then.
-    """
-
-    def __init__(self, proxy: Proxy) -> None:
-        """Create a batch for one proxy."""
-        self._proxy = proxy
-        self._outer: Batch | None = None
-        self._calls: list[Call] = []
-        self.results: list[Any] = []
-
-    def __enter__(self) -> Self:
-        """Collect the calls of this thread from now on."""
-        batches = _batching(self._proxy).batches
-        self._outer = batches.get(threading.get_ident())
-        batches[threading.get_ident()] = self
-        return self
-
-    def __exit__(self, kind: object = None, *_: object) -> None:
-        """Send the calls, and wait for their results. Drop the calls if the block raised."""
-        batching = _batching(self._proxy)
-        if self._outer is None:
-            # Closing a borrower replaces its `Batching`.
-            batching.batches.pop(threading.get_ident(), None)
-        else:
-            batching.batches[threading.get_ident()] = self._outer
-        if kind is not None or not self._calls:
-            return
-        with self._proxy._client.send(self._calls) as sent:  # noqa: SLF001 - of this package
-            ended = wait_for(sent)
-            self.results = [value for _, value in ended]
-        first = next((value for is_raised, value in ended if is_raised), None)
-        if first is not None:
-            raise first
-
-    def add(self, call: Call) -> None:
-        """Add a call."""
-        self._calls.append(call)
-
-
-class Batching:
-    """The `_call` of a proxy that has been used in batches."""
-
-    def __init__(self, call: Any) -> None:
-        """Pass calls on to `call`, except those of threads in a batch."""
-        self._call = call
-        self.batches: dict[int, Batch] = {}
-
-    def __call__(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Make the call, or add it to the batch of this thread."""
-        batch = self.batches.get(threading.get_ident())
-        if batch is None:
-            return self._call(method, *args, **kwargs)
-        return batch.add(Call(method, args, kwargs))
-
-
-def _batching(proxy: Proxy) -> Batching:
-    with _hub_lock:
-        if not isinstance(proxy._call, Batching):  # noqa: SLF001 - of this package
-            proxy._call = Batching(proxy._call)  # noqa: SLF001 - as above
-        batching: Batching = proxy._call  # noqa: SLF001 - as above
-        return batching
 
 
 class FutureProxy(Proxy):

@@ -85,6 +85,9 @@ class Holder(Proxy):
                 client = closed_client(type(self), client)
             return client if name == "_client" else client.call
 
+    def _client_and_token(self) -> tuple[Client, int]:
+        return self._client, self.token
+
     @property
     def token(self) -> int:
         """The fencing token of this thread's latest acquisition."""
@@ -121,14 +124,6 @@ def _lost_callback(holder: weakref.ref[Holder]) -> Callable[[], None]:
             proxy._on_lost()  # noqa: SLF001 - as above
 
     return call
-
-
-def client_and_token(holder: object) -> tuple[Client, int]:
-    """Return the client of a lock proxy and the fencing token that this thread holds."""
-    if not isinstance(holder, Holder):
-        message = f"guarded_by expects the proxy of a lock, not {type(holder).__name__}"
-        raise TypeError(message)
-    return holder._client, holder.token  # noqa: SLF001
 
 
 keep_old_name(__name__)

@@ -8,6 +8,7 @@ import itertools
 import sys
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
 
+from concoord._client.batch import Batch
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session
 from concoord._client.source import Style, class_name, class_source
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._client.later import Batch
     from concoord._interface import Interface
 
 WATCH = "__concoordwatch__"
@@ -138,12 +138,17 @@ class Proxy:
         `FenceError`. The replicas check this when they run a call, so a delayed call can't take
         effect. The new proxy borrows the session of this one.
         """
-        from concoord._client.lock_proxy import client_and_token
-
-        client, token = client_and_token(holder)
+        guard = holder._client_and_token() if isinstance(holder, Proxy) else None
+        if guard is None:
+            message = f"guarded_by expects the proxy of a lock, not {type(holder).__name__}"
+            raise TypeError(message)
         guarded = type(self).__new__(type(self))
-        guarded._borrow_session(self._client.guarded(client, token))  # noqa: SLF001
+        guarded._borrow_session(self._client.guarded(*guard))  # noqa: SLF001
         return guarded
+
+    def _client_and_token(self) -> tuple[Client, int] | None:
+        """Return the client and this thread's fencing token; `None` if this is not a lock."""
+        return None
 
     def watch(self) -> Iterator[Any]:
         """Return an iterator over the changes that the object sends from now on, in order.
@@ -168,8 +173,6 @@ class Proxy:
 
         If the object's class has its own method `batch`, use `concoord.batch(proxy)` instead.
         """
-        from concoord._client.later import Batch
-
         return Batch(self)
 
     def text(self) -> str:

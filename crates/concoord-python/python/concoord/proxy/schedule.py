@@ -15,7 +15,8 @@ from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from concoord._client import cron as _cron
-from concoord._client.later import Call, hub
+from concoord._client.batch import Call
+from concoord._client.later import hub
 from concoord._client.ownership import Ownership
 from concoord._client.proxy import Proxy
 from concoord.exception import (

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from concoord._host import waits
 from concoord.threadingobject._owned import Owned
 
 if TYPE_CHECKING:
     from concoord._host.waits import Client, Command
-    from concoord.threadingobject.dcondition import DCondition
 
 __all__ = ["DLock"]
+
+
+class _Condition(Protocol):
+    """The part of a `DCondition` that its lock uses."""
+
+    def _notify_one(self) -> bool: ...
 
 
 class DLock(Owned):
@@ -21,7 +26,7 @@ class DLock(Owned):
         """Start unlocked."""
         super().__init__()
         self.holder: Client | None = None
-        self.notified: dict[Command, DCondition] = {}
+        self.notified: dict[Command, _Condition] = {}
         """Calls in the queue that waited for a condition and were notified."""
 
     def acquire(self, _concoord_command: Command) -> bool:
@@ -57,7 +62,7 @@ class DLock(Owned):
             self._give(*woken)
         self._update_registration()
 
-    def _enqueue_notified(self, command: Command, count: int, condition: DCondition) -> bool:
+    def _enqueue_notified(self, command: Command, count: int, condition: _Condition) -> bool:
         """Add a call that was notified to the queue. Return False if it no longer waits."""
         if not waits.current().move(command, self):
             return False
