@@ -6,7 +6,7 @@ help:
 	@echo 'make check                      format, lints, types and the quick tests'
 	@echo 'make test                       all checks and tests; as root on Debian it installs their programs'
 	@echo 'make test-long                  the slow tests below, make sim and make torture'
-	@echo 'make test-slow                  long tests under faults, a state of 1 GiB; the simulation finds planted bugs'
+	@echo 'make test-slow                  long tests under faults, a state of 1 GiB, a new class; the simulation finds planted bugs'
 	@echo 'make test-upgrade               mix this release and a next one under load'
 	@echo 'make test-from-2.0              move a cluster under load from release 2.0 to this checkout and back'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'

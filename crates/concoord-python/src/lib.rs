@@ -56,6 +56,8 @@ mod _concoord {
         module.add("OPEN_FILES_FOLDER", concoord_os::OPEN_FILES_FOLDER)?;
         module.add("SOURCE_BYTES_MAX", concoord_protocol::limits::SOURCE_BYTES_MAX)?;
         module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
+        let classes: Vec<_> = concoord_protocol::builtin::class_names().collect();
+        module.add("BUILTIN_CLASSES", classes)?;
         let special = PyTuple::new(module.py(), concoord_protocol::interface::SPECIAL_METHODS)?;
         module.add("SPECIAL_METHODS", special)
     }

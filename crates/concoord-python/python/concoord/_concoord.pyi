@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias, final, overload
 from concoord._host.worker import Host
 
 __all__ = [
+    "BUILTIN_CLASSES",
     "FINGERPRINT_BYTES_MAX",
     "IS_PORTABLE",
     "OPEN_FILES_FOLDER",
@@ -36,6 +37,9 @@ IS_PORTABLE: Final[bool]
 
 OPEN_FILES_FOLDER: Final[str]
 """The folder that lists the open files of this process."""
+
+BUILTIN_CLASSES: Final[list[str]]
+"""The dotted names of the built-in classes."""
 
 SPECIAL_METHODS: Final[tuple[str, ...]]
 """The special methods that clients may call if the class defines them."""

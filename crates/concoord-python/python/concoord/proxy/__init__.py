@@ -1,11 +1,17 @@
-"""The proxies of the built-in objects, as in `concoord.proxy.Lock`.
+"""The proxies of the built-in objects, as in `from concoord.proxy import Lock`.
 
-Each class also has a module, as in `concoord.proxy.lock.Lock`.
+Each class also has a module, as in `concoord.proxy.lock.Lock`. Type checkers know these modules
+only for the classes of release 2.0.
 """
 
+import sys
 from typing import Any
 
 from concoord._client.builtin_objects import proxy_class
+from concoord._client.class_modules import ClassModules
+
+# Last, so that the files of this package come first.
+sys.meta_path.append(ClassModules(__name__))
 
 
 def __getattr__(name: str) -> Any:
