@@ -18,6 +18,8 @@ import concoord
 from concoord import exception
 from concoord._interface import Interface, Method, Parameter
 from concoord.proxy.counter import Counter
+from concoord.proxy.map import Map
+from concoord.testing import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -172,6 +174,17 @@ def test_malformed_interface_is_not_executed(method: str, parameters: list) -> N
         pytest.raises(exception.ConcoordError, match="no proxy can be made"),
     ):
         concoord.connect(replica.address)
+
+
+def test_connect_reaches_an_object_by_the_names_of_its_class_and_of_itself() -> None:
+    with Cluster(1) as cluster:
+        cls = "concoord.object.map.Map"
+        with concoord.connect(cluster.address, cls=cls, name="ages") as ages:
+            ages.put("ada", 36)
+        with Map(cluster.address, name="ages") as ages:
+            assert ages.get("ada") == 36
+        with pytest.raises(exception.RefusedError, match=r"shop\.Cart"):
+            concoord.connect(cluster.address, cls="shop.Cart")
 
 
 def test_source_in_an_interface_is_not_executed() -> None:

@@ -309,11 +309,17 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     return proxy
 
 
-def connect(bootstrap: str, timeout: float = 60) -> Any:
-    """Connect to an object without its class. The replicas describe its methods."""
-    client = Client(bootstrap, timeout, None)
+def connect(bootstrap: str, timeout: float = 60, *, cls: str = "", name: str = "") -> Any:
+    """Connect to an object without its class. The replicas describe its methods.
+
+    `cls` is the dotted name of the class, which may also be written in Rust. The default is the
+    class of the cluster's default object. `name` is the name of the object.
+    """
+    # The client takes the name of the class from a proxy class.
+    named = type("Proxy", (Proxy,), {"_class": cls}) if cls else None
+    client = Client(bootstrap, timeout, named, name)
     try:
-        cls = class_from(parse_interface(client.interface()), Proxy, __name__)
+        described_class = class_from(parse_interface(client.interface()), Proxy, __name__)
     except (ValueError, SyntaxError) as error:
         client.close()
         message = f"no proxy can be made: the replicas sent an invalid interface: {error}"
@@ -321,7 +327,7 @@ def connect(bootstrap: str, timeout: float = 60) -> Any:
     except BaseException:
         client.close()
         raise
-    proxy = cls.__new__(cls)
+    proxy = described_class.__new__(described_class)
     proxy._own_session(client)  # noqa: SLF001 - it connected before its class was known
     return proxy
 
