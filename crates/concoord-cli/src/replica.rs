@@ -443,7 +443,7 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
-    ObjectSpec { class, worker, witness: options.witness }
+    ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }
 }
 
 #[cfg(test)]

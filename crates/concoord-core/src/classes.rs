@@ -77,6 +77,11 @@ impl Classes {
         self.0.values()
     }
 
+    /// Returns the interfaces of the built-in classes.
+    pub fn built_in(&self) -> impl Iterator<Item = &'static Interface> {
+        self.iter().filter(|class| class.since.is_some()).map(Class::interface)
+    }
+
     /// Returns the interfaces of the embedded classes.
     pub fn embedded(&self) -> impl Iterator<Item = &'static Interface> {
         self.iter().filter(|class| class.since.is_none()).map(Class::interface)

@@ -25,6 +25,8 @@ pub enum FatalError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
+    Class(#[from] MissingClass),
+    #[error(transparent)]
     Replay(#[from] ReplayError),
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),
@@ -41,18 +43,28 @@ pub enum RestoreError {
     InvalidView(postcard::Error),
     #[error("the snapshot contains an invalid view")]
     ImpossibleView,
-    #[error("the snapshot has another default object")]
-    OtherDefaultObject,
     #[error("the snapshot contains an object without a name")]
     UnnamedObject,
-    #[error("the snapshot contains an unknown class")]
-    UnknownClass,
+    #[error(transparent)]
+    Class(#[from] MissingClass),
     #[error("the snapshot has no object: it belongs to a witness")]
     MembershipOnly,
     #[error("the snapshot contains objects, and a witness hosts none: start it without --witness")]
     ObjectsAtWitness,
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),
+}
+
+/// What the program of a replica lacks to run an embedded class of its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum MissingClass {
+    #[error("this replica lacks the class {0}: start a program that registers it")]
+    Class(String),
+    #[error(
+        "the class {0} of this replica lacks the method {1}, or has it with other parameters: start \
+         a program that has the cluster's version of it"
+    )]
+    Method(String, String),
 }
 
 /// Why the records on disk form no valid log.

@@ -1,6 +1,6 @@
 //! The messages between replicas.
 
-use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::call::SessionId;
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::AdminRequest;
@@ -9,6 +9,7 @@ use concoord_protocol::view::{Member, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 use crate::format::entry::Command;
+use crate::format::entry::StepId;
 use crate::raft::Envelope;
 
 /// A message between replicas.
@@ -29,9 +30,9 @@ pub enum PeerMessage {
     /// Clients of these sessions were active at the sender.
     ActiveSessions(Vec<SessionId>),
     /// This call has crashed the worker of the sender twice.
-    CallCrashed(CallId),
+    CallCrashed(StepId),
     /// This call has run at the sender.
-    CallRan(CallId),
+    CallRan(StepId),
     /// For the leader: a request of an operator. The sender repeats it until it has applied the
     /// change, or the operator has disconnected.
     Admin(AdminRequest),
@@ -97,7 +98,7 @@ pub struct AnswerList {
     /// All calls of entries up to this one have run.
     pub(crate) end: u64,
     /// The steps, each with the hash of its answer, shortened.
-    pub(crate) answers: Vec<(CallId, u32)>,
+    pub(crate) answers: Vec<(StepId, u32)>,
 }
 
 /// The first message on a connection for [`Purpose::Snapshot`](concoord_protocol::message::Purpose::Snapshot).

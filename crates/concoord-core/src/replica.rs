@@ -63,7 +63,7 @@ use crate::error::{FatalError, RestoreError};
 use crate::format::durable::{Persist, Recovered, Snapshot};
 use crate::format::entry::{Command, Times, unpack};
 pub use crate::machine::Hosting;
-use crate::machine::{Effect, Machine};
+use crate::machine::{Catalog, Effect, Machine};
 use crate::peer::PeerMessage;
 use crate::raft::{Committed, Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
 
@@ -122,14 +122,14 @@ impl Replica {
                 Replayed::Committed(committed) => this.apply(committed)?,
                 Replayed::Solo(view) => {
                     if view.recovery_epoch > this.base.view().recovery_epoch {
-                        this.base.machine.state.view = view;
+                        this.base.machine.replace_view(view);
                         this.snapshots.set_fallback(None, &mut this.base);
                     }
                 }
             }
         }
         let base = &mut this.base;
-        let view = &base.machine.state.view;
+        let view = &base.machine.state().view;
         if view.voters().next().is_none() {
             return Err(FatalError::NoVoter);
         }
@@ -165,25 +165,14 @@ impl Replica {
                 self.base.stop(Err(error.into()));
                 return;
             }
-            let view = &mut self.base.machine.state.view;
-            *view = View {
-                version: view.version,
-                recovery_epoch: view.recovery_epoch + 1,
-                number: view.number + 1,
-                ..own
-            };
-            let Base { machine, clock, .. } = &mut self.base;
-            machine.state.skip_lost_steps(clock.wall_ms().max(machine.state.time_ms));
+            self.base.machine.continue_backup(own, self.base.clock.wall_ms());
             start = (backup.index, backup.term);
             object = backup.object;
         }
         let base = &mut self.base;
-        base.machine.state.session_secret = base.config().session_secret;
-        base.machine.state.view.fork = base.fork(Cause::Started, 0);
-        if !base.config().founders.is_empty() {
-            base.machine.state.view.founders = base.config().founders.clone();
-            base.machine.state.view.version = self.membership.founding_version(base);
-        }
+        let founders = Some(base.config().founders.clone()).filter(|it| !it.is_empty());
+        let founders = founders.map(|founders| (founders, self.membership.founding_version(base)));
+        base.machine.found(base.config().session_secret, base.fork(Cause::Started, 0), founders);
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
@@ -335,7 +324,7 @@ impl Replica {
 
     /// Processes a message of a peer.
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, requests, membership, health, .. } = self;
+        let Self { base, requests, membership, health, upgrades, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -345,7 +334,8 @@ impl Replica {
             PeerMessage::Consensus(envelope) => {
                 let is_valid = envelope.from() == from && envelope.to() == base.id();
                 // The peer repeats a request for a read index that gets no answer.
-                let is_ignored = envelope.asks_to_read() && requests.has_contested_expiration(base);
+                let is_ignored = envelope.asks_to_read() && requests.has_contested_expiration(base)
+                    || upgrades.would_misread(&envelope, base);
                 if is_valid
                     && !is_ignored
                     && !matches!(base.phase(), Phase::AwaitingGreeting { .. })
@@ -424,7 +414,7 @@ impl Replica {
         base.consensus.unreachable(id);
         if base.consensus.leader() == Some(id) && base.joined_view().is_some() {
             self.requests.leader_lost();
-            base.consensus.leader_lost(&base.machine.state.view);
+            base.consensus.leader_lost(&base.machine.state().view);
         }
     }
 
@@ -542,7 +532,7 @@ impl Replica {
             self.snapshots.renew_checkpoint(&self.base);
             self.advance_upgrade();
             witness::report_replicated_index(&mut self.base);
-            self.base.liveness.forget_others(&self.base.machine.state.view);
+            self.base.liveness.forget_others(&self.base.machine.state().view);
             let remedy = self.health.report_crash(&mut self.base);
             self.apply_remedy(remedy);
         }
@@ -650,7 +640,7 @@ impl Replica {
                 self.restore(&snapshot)?;
                 self.membership.snapshot_installed();
                 let Base { machine, actions, .. } = &mut self.base;
-                self.requests.reply_from_snapshot(&machine.state.sessions, actions);
+                self.requests.reply_from_snapshot(&machine.state().sessions, actions);
                 self.view_changed();
             }
         }
@@ -660,7 +650,7 @@ impl Replica {
     fn apply_entry(&mut self, (index, term): (u64, u64), data: &[u8]) -> Result<(), FatalError> {
         let (times, commands) =
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
-        let old_code = Arc::clone(self.code());
+        let old = Arc::clone(self.base.machine.catalog());
         self.base.machine.set_times(times);
         let (machine, mut effects) = self.machine_at(index);
         // Timers that are due fire before the commands.
@@ -670,13 +660,13 @@ impl Replica {
             if let Command::Call(call) = &command {
                 effects.requests.applied(call);
             }
-            machine.apply(index, command, &mut |effect| effects.handle(effect));
+            machine.apply(index, command, &mut |effect| effects.handle(effect))?;
         }
         effects.pass_calls();
         let is_checkpoint = effects.is_checkpoint;
-        if !Arc::ptr_eq(&old_code, self.code()) {
+        if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
             self.snapshots.code_changed(&mut self.base);
-            self.disconnect_if_read_only_changed(&old_code);
+            self.disconnect_if_read_only_changed(&old);
         }
         if is_checkpoint {
             self.snapshots.apply_checkpoint((index, term), &mut self.base);
@@ -692,7 +682,7 @@ impl Replica {
         let Self { requests, base: Base { machine, actions, .. }, .. } = self;
         let effects = EntryEffects {
             index,
-            times: Times { time_ms: machine.state.time_ms, clock_ms: machine.state.clock_ms },
+            times: Times { time_ms: machine.state().time_ms, clock_ms: machine.state().clock_ms },
             version,
             me,
             now,
@@ -718,9 +708,6 @@ impl Replica {
         }
         self.snapshots.members_changed(index, &change, &self.base);
         self.membership.apply_change(change, &mut self.base);
-        // A replica that joins now must not depend on a later entry for this: it may continue alone
-        // before it applies one.
-        self.base.machine.state.skip_steps_lost_by_force();
         // Replicas that join or leave wait for the commit.
         self.base.consensus.followers_wait();
         self.view_changed();
@@ -738,10 +725,11 @@ impl Replica {
         if snapshot.object.is_none() && snapshot.index > GENESIS {
             return Err(RestoreError::MembershipOnly);
         }
-        let old_code = Arc::clone(base.machine.code());
+        let old = Arc::clone(base.machine.catalog());
         let object = base.machine.restore(snapshot)?;
-        if base.machine.has_worker() && *base.machine.code() != old_code {
-            base.actions.push(CodeAction::Load(Arc::clone(base.machine.code())).into());
+        let Catalog { code, default_class, .. } = &**base.machine.catalog();
+        if *code != old.code || !code.is_empty() && *default_class != old.default_class {
+            base.actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
             health.set_loading_code(true);
         }
         if let Some(object) = object {
@@ -750,7 +738,7 @@ impl Replica {
         }
         snapshots.installed(snapshot, base);
         self.upgrades.snapshot_installed(base);
-        self.disconnect_if_read_only_changed(&old_code);
+        self.disconnect_if_read_only_changed(&old);
         Ok(())
     }
 
@@ -789,10 +777,12 @@ impl Replica {
         }
     }
 
-    /// Closes all client connections if a read-only method was removed or now writes. The clients
-    /// then resend their calls, which are authorized as writes and go through the log.
-    fn disconnect_if_read_only_changed(&mut self, old_code: &Code) {
-        if !self.code().keeps_read_only_methods(old_code) {
+    /// Closes all client connections if a read-only method now writes, or if it or its class has
+    /// gone. The clients then resend their calls, which are authorized and routed anew.
+    fn disconnect_if_read_only_changed(&mut self, old: &Catalog) {
+        let new = self.base.machine.catalog();
+        // Clients learn the default class in the welcome.
+        if !new.keeps_read_only_methods(old) || new.default_class != old.default_class {
             self.requests.disconnect_all(&mut self.base);
         }
     }
@@ -816,7 +806,7 @@ impl Replica {
     /// Joins again if a call has run here that the log makes all replicas skip. The state of the
     /// others is the right one.
     fn rejoin_if_skipped_call_ran(&mut self) {
-        if self.base.machine.ran_skipped_call() {
+        if self.base.machine.steps().ran_skipped_call() {
             self.rejoin(RejoinReason::RanSkippedCall);
         }
     }
@@ -844,7 +834,7 @@ impl Replica {
         base.note(tracing::Level::WARN, text);
         let me = base.id();
         let Base { machine, actions, .. } = base;
-        let members = machine.state.view.members.iter().map(|(member, _)| member.id);
+        let members = machine.state().view.members.iter().map(|(member, _)| member.id);
         actions.extend(members.filter(|id| *id != me).map(Action::HangUp));
         let mut view = base.view().clone();
         view.go_solo(base.config().member.clone(), base.fork(cause, base.consensus.term() + 1));
@@ -862,7 +852,7 @@ impl Replica {
 
     fn went_solo(&mut self, view: View) {
         self.membership.went_solo(&self.base);
-        self.base.machine.state.view = view;
+        self.base.machine.replace_view(view);
         self.snapshots.went_solo(&mut self.base);
         self.view_changed();
     }
@@ -924,8 +914,11 @@ impl Replica {
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
         let not_ready = self.not_ready();
         let welcome = self.membership.answer_peer_hello(hello, not_ready, &mut self.base);
-        if matches!(welcome, Welcome::Peer { .. }) && self.upgrades.lacks_code_of(hello, &self.base)
-        {
+        if !matches!(welcome, Welcome::Peer { .. }) {
+            return welcome;
+        }
+        self.upgrades.compare_default_class(hello, &self.base);
+        if self.upgrades.lacks_code_of(hello, &self.base) {
             return Welcome::NotYet("this replica has not loaded the cluster's code yet".into());
         }
         welcome
@@ -939,7 +932,7 @@ impl Replica {
 
     /// Returns the code of the hosted classes after the last applied entry.
     #[must_use]
-    pub const fn code(&self) -> &Arc<Code> {
+    pub fn code(&self) -> &Arc<Code> {
         self.base.machine.code()
     }
 
@@ -952,14 +945,14 @@ impl Replica {
     /// Returns when the tokens with this client name were last revoked, in milliseconds since 1970.
     #[must_use]
     pub fn revoked_at(&self, client_name: &str) -> Option<u64> {
-        self.base.machine.state.revocations.get(client_name).copied()
+        self.base.machine.state().revocations.get(client_name).copied()
     }
 
     /// Returns the cluster's [`Config::session_secret`]; `None` if this replica does not have the
     /// state of the cluster: it is joining, or it is a witness.
     #[must_use]
     pub fn session_secret(&self) -> Option<[u8; 32]> {
-        Some(self.base.machine.state.session_secret).filter(|secret| *secret != [0; 32])
+        Some(self.base.machine.state().session_secret).filter(|secret| *secret != [0; 32])
     }
 
     /// Returns the status. The server fills in `connections`.
@@ -982,18 +975,18 @@ impl Replica {
         let Base { consensus, machine, clock, .. } = &self.base;
         Status {
             replica: self.base.config().member.clone(),
-            class: machine.interface().class.clone(),
+            class: machine.default_class().into(),
             view: self.base.joined_view().cloned(),
             leader: consensus.leader(),
             term: consensus.term(),
             committed: consensus.commit_index(),
-            applied: machine.finished(consensus.applied_index()),
+            applied: machine.steps().finished(consensus.applied_index()),
             digest: 0,
             verified_index: self.health.verified_index(),
             divergence: text(self.health.divergence()),
-            sessions: machine.state.sessions.len() as u64,
+            sessions: machine.state().sessions.len() as u64,
             connections: 0,
-            calls: machine.state.calls,
+            calls: machine.state().calls,
             calls_per_second: self.health.calls_per_second(),
             ready: reason.is_none(),
             reason: text(reason),
@@ -1019,7 +1012,7 @@ impl Replica {
     /// the same after a restart.
     #[must_use]
     pub fn step_of(&self, number: u64) -> Option<u64> {
-        self.base.machine.step_of(number)
+        self.base.machine.steps().step_of(number)
     }
 
     /// Returns the index of the last entry in the log.
@@ -1037,9 +1030,15 @@ impl Replica {
             ("proposals", proposals as u64),
             ("uncommitted", consensus.last_index().saturating_sub(consensus.commit_index())),
             ("unapplied", consensus.commit_index().saturating_sub(consensus.applied_index())),
-            ("worker", machine.unfinished_count() as u64),
+            ("worker", machine.steps().count() as u64),
             ("parked", parked as u64),
         ]
+    }
+
+    /// Returns the present name of a class, then its former ones. The empty name is the default
+    /// class.
+    pub fn names_of<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
+        self.base.machine.catalog().names(class)
     }
 
     /// Returns the interface of a class. The empty name is the class of the default object.
@@ -1079,16 +1078,20 @@ impl EntryEffects<'_> {
                 self.actions.push(Action::Worker(WorkerAction::Skip(number)));
             }
             Effect::Checkpoint => self.is_checkpoint = true,
-            Effect::UpgradeEnded(result) => {
+            Effect::Upgraded(code) => {
                 self.pass_calls();
-                let text = match &result {
-                    Ok(code) => {
-                        format!("upgraded {} at entry {}", code.classes().join(" and "), self.index)
-                    }
-                    Err(error) => format!("upgrade aborted: {error}"),
-                };
+                let classes = code.as_ref().map(|code| code.classes().join(" and "));
+                let classes = classes.filter(|classes| !classes.is_empty());
+                let classes = classes.as_deref().unwrap_or("the classes");
+                let text = format!("upgraded {classes} at entry {}", self.index);
                 self.actions.push(Action::Note(tracing::Level::INFO, text));
-                self.actions.push(result.map_or(CodeAction::Abort, CodeAction::Commit).into());
+                self.actions.extend(code.map(|code| CodeAction::Commit(code).into()));
+            }
+            Effect::UpgradeAborted(error) => {
+                self.pass_calls();
+                let text = format!("upgrade aborted: {error}");
+                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.push(CodeAction::Abort.into());
             }
             effect @ (Effect::Opened(..)
             | Effect::Replied(..)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::address::Address;
+use crate::classes::ClassChanges;
 use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
 use crate::interface::Interface;
@@ -22,7 +23,7 @@ pub type Sources = BTreeMap<String, Bytes>;
 /// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
-    /// The hosted classes. If the default object is hosted, its class comes first.
+    /// The hosted classes, in the order in which workers load them.
     pub interfaces: Vec<Interface>,
     /// Identifies the sources, and the Python and packages that each host must provide.
     pub fingerprint: Fingerprint,
@@ -37,6 +38,18 @@ impl Code {
         self.interfaces.iter().map(|interface| interface.class.clone()).collect()
     }
 
+    /// Returns whether the code has a class with this name.
+    #[must_use]
+    pub fn has(&self, class: &str) -> bool {
+        self.interfaces.iter().any(|interface| interface.class == class)
+    }
+
+    /// Returns whether there is nothing to load, and so no worker.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.interfaces.is_empty() && self.fingerprint.is_empty()
+    }
+
     /// Encodes the code as an argument or a result.
     #[must_use]
     pub fn to_value(&self) -> Value {
@@ -48,13 +61,6 @@ impl Code {
     pub fn from_value(value: &Value) -> Option<Self> {
         let Value::Bytes(bytes) = value else { return None };
         postcard::from_bytes(bytes).ok()
-    }
-
-    /// Whether all read-only methods of `old` are read-only here, too.
-    pub fn keeps_read_only_methods(&self, old: &Self) -> bool {
-        old.interfaces.iter().zip(&self.interfaces).all(|(old, new)| {
-            old.methods.iter().all(|method| !method.read_only || new.is_read_only(&method.name))
-        })
     }
 }
 
@@ -76,6 +82,8 @@ pub struct Migration {
     pub code: Arc<Code>,
     /// How long the migration may take.
     pub timeout: Duration,
+    /// What happens to the classes.
+    pub changes: ClassChanges,
 }
 
 /// Why an upgrade was refused or aborted. The cluster continues with its old code.
@@ -98,4 +106,19 @@ pub enum UpgradeError {
     Cancelled,
     #[error("the cluster has just switched to a new release of ConCoord: repeat the command")]
     VersionRaised,
+    #[error("the request would lose {0}, which may have just been added: repeat the command")]
+    ClassLost(String),
+    #[error("{0} has objects ({1}): remove them first, or add --delete-objects")]
+    HasObjects(String, u64),
+    #[error("{0} can't be removed: it is no hosted or embedded class of this cluster")]
+    NotRemovable(String),
+    #[error("{0} can't be renamed: it is no hosted class of this cluster")]
+    NotRenamable(String),
+    #[error("another class has the name {0}")]
+    NameInUse(String),
+    #[error(
+        "{name} is a former name of {class}, and clients may still use it: choose another name, or \
+         give that one up with --remove {name}"
+    )]
+    FormerName { name: String, class: String },
 }

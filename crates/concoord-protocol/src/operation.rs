@@ -93,6 +93,12 @@ impl Operation {
         !matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Revoke | Self::Upgrade)
     }
 
+    /// Returns whether the operation concerns the object of the call, and not the whole cluster.
+    #[must_use]
+    pub const fn needs_object(self) -> bool {
+        matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Describe)
+    }
+
     /// Returns whether replicas may answer differently at the same index. Such a read must not
     /// enter the log, so its [`Call::received`](crate::call::Call::received) must be empty.
     #[must_use]

@@ -18,10 +18,9 @@ use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{
-    CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, STEPS, StepProgress, ToWorker, WAKE,
-    Written, read_message, take_frame, write_frame,
+    FromWorker, HostedCall, HostedStep, MethodCall, StepProgress, ToWorker, Written, read_message,
+    take_frame, write_frame,
 };
-use concoord_protocol::operation::Operation;
 use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
@@ -107,7 +106,7 @@ impl Worker {
         Service {
             host,
             socket,
-            class: String::new(),
+            unnamed_class: None,
             passes_commands: false,
             version: Version::V1,
             incoming,
@@ -125,8 +124,8 @@ impl Worker {
 struct Service<'py> {
     host: Bound<'py, PyAny>,
     socket: UnixStream,
-    /// The name of the first class.
-    class: String,
+    /// The default class, as long as the keys of the objects leave it out, as in version 1.
+    unnamed_class: Option<String>,
     /// Whether any method receives its `Command`, and so can make its caller wait.
     passes_commands: bool,
     /// The cluster version of the current request. Results that a release has changed depend on it.
@@ -191,13 +190,16 @@ impl<'py> Service<'py> {
     fn serve(&mut self, message: ToWorker) -> PyResult<()> {
         let py = self.host.py();
         let answer = match message {
-            ToWorker::Load { classes, sources } => match self.load(classes, sources) {
-                Ok(answer) => answer,
-                Err(error) => FromWorker::NotLoaded(message_of(py, &error)),
-            },
+            ToWorker::Load { classes, sources, default_class } => {
+                match self.load(&classes, sources, &default_class) {
+                    Ok(answer) => answer,
+                    Err(error) => FromWorker::NotLoaded(message_of(py, &error)),
+                }
+            }
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.set_version(version)?;
-                let skips_first = calls.first().is_some_and(|call| call.method == SKIPPED);
+                let skips_first =
+                    calls.first().is_some_and(|call| call.step == HostedStep::Skipped);
                 self.host.call_method1("begin", (index, time_ms, clock_ms, skips_first))?;
                 self.apply_all(calls)?;
                 self.last_part()?
@@ -212,22 +214,19 @@ impl<'py> Service<'py> {
                 }
                 self.last_part()?
             }
-            ToWorker::Snapshot(number) | ToWorker::Export(number) => {
-                let pipe = self.pipe()?;
-                let is_export = matches!(message, ToWorker::Export(_));
-                let host_method = if is_export { "export" } else { "snapshot" };
-                match self.start_snapshot(number, &pipe, host_method) {
-                    Ok(snapshot) => {
-                        self.snapshots.push(snapshot);
-                        return Ok(());
-                    }
-                    Err(error) => FromWorker::Snapshot(number, Err(message_of(py, &error).into())),
-                }
+            ToWorker::Snapshot(number) => {
+                return self.save(number, &self.host.getattr("snapshot")?);
+            }
+            ToWorker::Export(number, changes) => {
+                self.set_version(self.version.max(Version::V2))?;
+                let export =
+                    self.host.call_method1("exporter", (changes.renamed, changes.removed))?;
+                return self.save(number, &export);
             }
             ToWorker::Checkpoint(number, version) => {
                 self.set_version(version)?;
                 let pipe = self.pipe()?;
-                match self.start_snapshot(number, &pipe, "normalize") {
+                match start_snapshot(number, &pipe, &self.host.getattr("normalize")?) {
                     Ok(snapshot) => {
                         self.snapshots.push(snapshot);
                         FromWorker::Checkpointed(number, Ok(()))
@@ -253,16 +252,32 @@ impl<'py> Service<'py> {
     fn set_version(&mut self, version: Version) -> PyResult<()> {
         if std::mem::replace(&mut self.version, version) != version {
             self.host.call_method1("set_version", (version.0,))?;
+            self.keys_changed()?;
         }
         Ok(())
     }
 
-    fn load(&mut self, classes: Vec<String>, sources: Option<Sources>) -> PyResult<FromWorker> {
+    fn keys_changed(&mut self) -> PyResult<()> {
+        self.unnamed_class = self.host.getattr("unnamed_class")?.extract()?;
+        Ok(())
+    }
+
+    /// Returns the key under which the host has an object.
+    fn key<'a>(&self, ObjectName { class, name }: &'a ObjectName) -> (&'a str, &'a str) {
+        (if self.unnamed_class.as_ref() == Some(class) { "" } else { class }, name)
+    }
+
+    fn load(
+        &mut self,
+        classes: &[String],
+        sources: Option<Sources>,
+        default_class: &str,
+    ) -> PyResult<FromWorker> {
         let sources: Option<BTreeMap<_, _>> = sources
             .as_ref()
             .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
-        let loaded = self.host.call_method1("load", (&classes, sources))?;
-        self.class = classes.into_iter().next().unwrap_or_default();
+        let loaded = self.host.call_method1("load", (classes, sources, default_class))?;
+        self.keys_changed()?;
         self.passes_commands = self.host.getattr("passes_commands")?.is_truthy()?;
         let (interfaces, code, sources): (Vec<InterfaceTuple>, _, BTreeMap<String, Vec<u8>>) =
             loaded.extract()?;
@@ -283,6 +298,7 @@ impl<'py> Service<'py> {
             Some(migration) => self.host.call_method1("migrate", (pipe.as_raw_fd(), migration)),
             None => self.host.call_method1("restore", (pipe.as_raw_fd(),)),
         };
+        self.keys_changed()?;
         let py = self.host.py();
         Ok(FromWorker::Restored(restored.map(drop).map_err(|error| message_of(py, &error).into())))
     }
@@ -298,7 +314,7 @@ impl<'py> Service<'py> {
             self.flush_if_due()?;
             // Before the first call, these are calls that a timer has woken.
             self.add_woken(call.number)?;
-            self.begin_step(&call)?;
+            self.begin_step(&call.step)?;
             let ended = self.apply(call)?;
             self.add_woken(ended.number())?;
             self.add(ended)?;
@@ -360,89 +376,81 @@ impl<'py> Service<'py> {
     }
 
     /// Begins a step. Its random numbers and its `Command` depend on these values only.
-    fn begin_step(&self, call: &HostedCall) -> PyResult<()> {
-        let HostedCall { call: CallId { session, sequence }, object, method, .. } = call;
-        let is_step = method == REMOVE || STEPS.contains(&method.as_str());
-        let key = (!is_step).then_some((&object.class, &object.name));
-        let step = (session.0, sequence, call.thread, method, key);
-        self.host.call_method1("begin_step", (step,)).map(drop)
+    fn begin_step(&self, step: &HostedStep) -> PyResult<()> {
+        let (CallId { session, sequence }, name) = step.label();
+        let thread = step.call().map_or(0, |call| call.thread);
+        let key = step.call().map(|call| self.key(&call.object));
+        self.host.call_method1("begin_step", ((session.0, sequence, thread, name, key),)).map(drop)
     }
 
-    fn apply(&mut self, call: HostedCall) -> PyResult<StepProgress> {
-        let (py, number, CallId { session, sequence }) = (self.host.py(), call.number, call.call);
-        let step = match call.method.as_str() {
-            LOST => self.host.call_method1("end_session", (session.0,)).map(drop),
-            CANCEL => self.cancel(&call, session, sequence),
-            REMOVE => {
-                let ObjectName { class, name } = &call.object;
-                self.host.call_method1("remove", (class, name)).map(drop)
+    fn apply(&mut self, HostedCall { number, step }: HostedCall) -> PyResult<StepProgress> {
+        let done = match &step {
+            HostedStep::Call(call) => return self.apply_call(number, "methods_of", call),
+            HostedStep::Create(call) => return self.apply_call(number, "create", call),
+            HostedStep::Remove(object) => {
+                self.host.call_method1("remove", self.key(object)).map(drop)
             }
-            WAKE | SKIPPED => Ok(()),
-            _ => return self.apply_call(call),
+            HostedStep::RemoveClass(class) => self.remove_class(number, class),
+            HostedStep::EndSession(session) => {
+                self.host.call_method1("end_session", (session.0,)).map(drop)
+            }
+            HostedStep::Cancel(call) => self.cancel(number, *call),
+            HostedStep::Wake | HostedStep::Skipped => Ok(()),
         };
-        if let Err(error) = step {
+        if let Err(error) = done {
             // A hook that fails must not affect other objects. Use `display` and not `print`, which
             // would end the process for a `SystemExit`.
-            error.display(py);
+            error.display(self.host.py());
         }
         Ok(StepProgress::Ended(number, Outcome::Returned(Bytes::from_static(&[0xf6]))))
     }
 
-    fn cancel(
-        &mut self,
-        call: &HostedCall,
-        SessionId(session): SessionId,
-        sequence: u64,
-    ) -> PyResult<()> {
-        if self.host.call_method1("cancel", (session, sequence))?.is_truthy()? {
-            let cancelled = Outcome::Refused(Refusal::Cancelled);
-            self.add(StepProgress::Woken(call.number, call.call, cancelled))?;
+    fn remove_class(&mut self, number: u64, class: &str) -> PyResult<()> {
+        self.host.call_method1("remove_class", (class,))?;
+        // The remaining classes may have no method that parks calls.
+        self.add_ended(number)
+    }
+
+    fn cancel(&mut self, number: u64, call: CallId) -> PyResult<()> {
+        if self.host.call_method1("cancel", (call.session.0, call.sequence))?.is_truthy()? {
+            self.add(StepProgress::Woken(number, call, Outcome::Refused(Refusal::Cancelled)))?;
         }
         Ok(())
     }
 
-    fn apply_call(&self, call: HostedCall) -> PyResult<StepProgress> {
-        let host_method =
-            if call.method == Operation::Create.method() { "create" } else { "methods_of" };
-        let outcome = match self.methods(host_method, &call.object) {
-            Ok(methods) => match methods.get_item(&call.method)? {
+    /// Runs a call. `host_method` returns the methods of its object. They are looked up each time,
+    /// because a call may replace the object.
+    fn apply_call(
+        &self,
+        number: u64,
+        host_method: &str,
+        call: &MethodCall,
+    ) -> PyResult<StepProgress> {
+        let outcome = match self.host.call_method1(host_method, self.key(&call.object)) {
+            Ok(methods) => match methods.cast_into::<PyDict>()?.get_item(&call.method)? {
                 Some(method) => self.run_call(&method, &call.arguments)?,
-                None => Execution::Ended(self.no_method(call.method)),
+                None => Execution::Ended(no_method(call)),
             },
             // The constructor failed.
             Err(error) => Execution::Ended(self.raise(&error)),
         };
         Ok(match outcome {
-            Execution::Ended(outcome) => StepProgress::Ended(call.number, outcome),
-            Execution::Parked => StepProgress::Parked(call.number),
+            Execution::Ended(outcome) => StepProgress::Ended(number, outcome),
+            Execution::Parked => StepProgress::Parked(number),
         })
     }
 
-    fn read(&self, call: &HostedCall) -> PyResult<StepProgress> {
-        let ObjectName { class, name } = &call.object;
+    fn read(&self, HostedCall { number, step }: &HostedCall) -> PyResult<StepProgress> {
+        let call = step.call().ok_or_else(|| PyValueError::new_err("a read lacks its method"))?;
+        let (class, name) = self.key(&call.object);
         let outcome = match self.host.call_method1("method_for_read", (class, name, &call.method)) {
-            Ok(method) if method.is_none() => self.no_method(call.method.clone()),
+            Ok(method) if method.is_none() => no_method(call),
             Ok(method) => {
                 self.execute(&method, &call.arguments).unwrap_or_else(|error| self.raise(&error))
             }
             Err(error) => self.raise(&error),
         };
-        Ok(StepProgress::Ended(call.number, outcome))
-    }
-
-    /// Returns the methods of an object. They are looked up for each call, because a call may
-    /// replace the object.
-    fn methods(&self, host_method: &str, object: &ObjectName) -> PyResult<Bound<'py, PyDict>> {
-        let methods = if object.is_default() {
-            self.host.getattr("methods")?
-        } else {
-            self.host.call_method1(host_method, (&object.class, &object.name))?
-        };
-        Ok(methods.cast_into::<PyDict>()?)
-    }
-
-    fn no_method(&self, method: String) -> Outcome {
-        Outcome::Refused(Refusal::NoSuchMethod { class: self.class.clone(), method })
+        Ok(StepProgress::Ended(*number, outcome))
     }
 
     /// Executes a call. It may be parked, or wake parked calls.
@@ -486,9 +494,10 @@ impl<'py> Service<'py> {
 
     /// Adds the calls that the call with this number has woken.
     fn add_woken(&mut self, number: u64) -> PyResult<()> {
-        if !self.passes_commands {
-            return Ok(());
-        }
+        if self.passes_commands { self.add_ended(number) } else { Ok(()) }
+    }
+
+    fn add_ended(&mut self, number: u64) -> PyResult<()> {
         let ended = self.host.call_method0("take_ended")?;
         for (session, sequence, value) in ended.extract::<Vec<(u64, u64, Bound<'_, PyAny>)>>()? {
             let outcome = if value.is_instance_of::<PyBaseException>() {
@@ -502,12 +511,16 @@ impl<'py> Service<'py> {
         Ok(())
     }
 
-    /// Starts a process that writes the state to a pipe.
-    fn start_snapshot(&self, number: u64, to: &OwnedFd, host_method: &str) -> PyResult<Snapshot> {
-        let (pipe, writer) = io::pipe()?;
-        let pipes = (to.as_raw_fd(), writer.as_raw_fd());
-        let process = self.host.call_method1(host_method, pipes)?.extract()?;
-        Ok(Snapshot { number, process, pipe, status: vec![], is_closed: false })
+    /// Makes `write` write the state to the pipe of the current message.
+    fn save(&mut self, number: u64, write: &Bound<'py, PyAny>) -> PyResult<()> {
+        match start_snapshot(number, &self.pipe()?, write) {
+            Ok(snapshot) => self.snapshots.push(snapshot),
+            Err(error) => {
+                let reason = message_of(write.py(), &error).into();
+                write_frame(&FromWorker::Snapshot(number, Err(reason)), &mut self.outgoing);
+            }
+        }
+        Ok(())
     }
 
     /// Reports the snapshots whose process has closed its pipe.
@@ -526,8 +539,19 @@ impl<'py> Service<'py> {
     }
 }
 
+/// Calls `write`, which starts a process that writes the state to a pipe.
+fn start_snapshot(number: u64, to: &OwnedFd, write: &Bound<'_, PyAny>) -> PyResult<Snapshot> {
+    let (pipe, writer) = io::pipe()?;
+    let process = write.call1((to.as_raw_fd(), writer.as_raw_fd()))?.extract()?;
+    Ok(Snapshot { number, process, pipe, status: vec![], is_closed: false })
+}
+
 fn written(bytes: &[u8], has_sets: bool) -> Written {
     Written { bytes: bytes.try_into().map_or(u64::MAX, u64::from_le_bytes), has_sets }
+}
+
+fn no_method(MethodCall { object, method, .. }: &MethodCall) -> Outcome {
+    Outcome::Refused(Refusal::NoSuchMethod { class: object.class.clone(), method: method.clone() })
 }
 
 /// The result of executing a call.

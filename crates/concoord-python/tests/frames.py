@@ -67,8 +67,14 @@ def arguments(args=(), kwargs=None) -> bytes:
     return b"\x82" + encode(list(args)) + encode(kwargs or {})
 
 
+COUNTER = "tencounter.TenCounter"
+"""The default class, unless a test names another one."""
+
+
 def load(*names: str) -> bytes:
-    return frame(varint(0) + varint(len(names)) + b"".join(map(text, names)) + varint(0))
+    return frame(
+        varint(0) + varint(len(names)) + b"".join(map(text, names)) + varint(0) + text(names[0])
+    )
 
 
 class CallInfo(NamedTuple):
@@ -82,23 +88,38 @@ class CallInfo(NamedTuple):
     name: str = ""
 
 
-def _calls(calls) -> bytes:
+def _step(method: str, info: CallInfo, given) -> bytes:
+    """Encode a `HostedStep`. The method is its label."""
+    call = varint(info.session) + varint(info.sequence)
+    name = text(info.of) + text(info.name)
+    steps = {
+        "__concoordremove__": varint(2) + name,
+        "__concoordlost__": varint(4) + varint(info.session),
+        "__concoordcancel__": varint(5) + call,
+        "__concoordwake__": varint(6),
+        "__concoordskipped__": varint(7),
+    }
+    kind = varint(int(method == "__concoordcreate__"))
+    rest = varint(info.thread) + name + text(method) + text(arguments(*given))
+    return steps.get(method, kind + call + rest)
+
+
+def _calls(calls, of: str) -> bytes:
     out = varint(len(calls))
     for number, (method, *given) in calls:
         info = given.pop() if given and isinstance(given[-1], CallInfo) else CallInfo()
-        call = (info.session, info.sequence or number, info.thread)
-        out += varint(number) + b"".join(map(varint, call)) + text(info.of) + text(info.name)
-        out += text(method) + text(arguments(*given))
+        info = info._replace(sequence=info.sequence or number, of=info.of or of)
+        out += varint(number) + _step(method, info, given)
     return out
 
 
-def apply(index: int, time_ms: int, calls, clock_ms: int = 0, version: int = VERSION) -> bytes:
+def apply(index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(varint(1) + times + bytes([version]) + _calls(calls))
+    return frame(varint(1) + times + bytes([version]) + _calls(calls, of))
 
 
-def read(calls, time_ms: int = 0, version: int = VERSION) -> bytes:
-    return frame(varint(2) + varint(time_ms) + bytes([version]) + _calls(calls))
+def read(calls, time_ms=0, version=VERSION, of=COUNTER) -> bytes:
+    return frame(varint(2) + varint(time_ms) + bytes([version]) + _calls(calls, of))
 
 
 class Restore(bytes):
@@ -140,7 +161,7 @@ def normalize(number: int, version: int = VERSION) -> StateRequest:
 
 
 def export(number: int) -> StateRequest:
-    return _state_request(7, number)
+    return _state_request(7, number, bytes(4))  # no class changes
 
 
 CANCELLED = 7
@@ -268,9 +289,7 @@ def _write(pipe: int, state: bytes) -> None:
 class WorkerProcess:
     """A worker, with the test in the role of its replica."""
 
-    def __init__(
-        self, name: str | None = "tencounter.TenCounter", *more: str, folder: Path = HERE
-    ) -> None:
+    def __init__(self, name: str | None = COUNTER, *more: str, folder: Path = HERE) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(30)
         environment = {**os.environ, "PYTHONPATH": str(folder)}
@@ -288,6 +307,7 @@ class WorkerProcess:
         self.number = 0
         self.index = 0
         self.version = VERSION
+        self.of = name
         self.wake_at: int | None = None
         if name is not None:
             self.loaded = self.ask(load(name, *more))
@@ -367,7 +387,9 @@ class WorkerProcess:
         """Apply the calls as one entry, and return their outcomes."""
         self.index = self.index + 1 if index is None else index
         time_ms = 1_700_000_000_000 + self.index if time_ms is None else time_ms
-        self.send(apply(self.index, time_ms, self._numbered(calls), clock_ms, self.version))
+        self.send(
+            apply(self.index, time_ms, self._numbered(calls), clock_ms, self.version, self.of)
+        )
         done = []
         # Results may arrive in several parts.
         while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken):
@@ -381,7 +403,9 @@ class WorkerProcess:
         return outcome
 
     def read(self, method: str, *args):
-        kind, [(_, outcome)], _ = self.ask(read(self._numbered([(method, args)]), 0, self.version))
+        kind, [(_, outcome)], _ = self.ask(
+            read(self._numbered([(method, args)]), 0, self.version, self.of)
+        )
         assert kind == "done"
         return outcome
 

@@ -380,7 +380,7 @@ def test_timer_belongs_to_the_object_that_set_it() -> None:
         assert both == [["named"], ["first"]]
         # A read of a missing object sets no timer, and neither does a constructor that fails.
         asked = ("all", (), {}, CallInfo(name="unmade"))
-        assert worker.ask(frames.read([(90, asked)]))[1] == [(90, [])]
+        assert worker.ask(frames.read([(90, asked)], of=worker.of))[1] == [(90, [])]
         worker.number = 90
         (failed,) = worker.apply(
             by(1, "__concoordinit__", "exit", of="waiting.FailingInit", name="r")
@@ -452,7 +452,11 @@ def test_many_woken_calls_are_reported_in_parts() -> None:
             worker.apply(*waits[start : start + 10_000])
         # Together, the results exceed the limit of a frame.
         assert count * size > FRAME_BYTES_MAX
-        worker.send(frames.apply(9, 0, [(count + 1, by(1, "give_all", "x" * size, sequence=2))]))
+        worker.send(
+            frames.apply(
+                9, 0, [(count + 1, by(1, "give_all", "x" * size, sequence=2))], of=worker.of
+            )
+        )
         counts = []
         while sum(counts) < count + 1:
             body = worker.receive_frame()

@@ -65,9 +65,10 @@ def test_frames_that_arrive_together_are_answered_in_order(worker: WorkerProcess
 @pytest.mark.parametrize("entries", [1, 2])
 def test_results_are_sent_before_a_long_call(entries: int) -> None:
     long, endless = (1, ("spin", (1_000_000,))), (2, ("halt",))
-    frame = frames.apply(1, 0, [long, endless])
-    both = frames.apply(1, 0, [long]) + frames.apply(2, 0, [endless])
-    with WorkerProcess("tencounter.Slow") as worker:
+    slow = "tencounter.Slow"
+    frame = frames.apply(1, 0, [long, endless], of=slow)
+    both = frames.apply(1, 0, [long], of=slow) + frames.apply(2, 0, [endless], of=slow)
+    with WorkerProcess(slow) as worker:
         worker.socket.sendall(frame if entries == 1 else both)
         assert worker.answer() == ("done", [(1, 1_000_000)], None)
         resume(worker)
@@ -77,7 +78,7 @@ def test_results_are_sent_before_a_long_call(entries: int) -> None:
 def test_time_of_the_next_timer_is_sent_with_each_result() -> None:
     calls = [(1, ("spin_later", (5, 1))), (2, ("spin", (1_000_000,))), (3, ("halt",))]
     with WorkerProcess("tencounter.Slow") as worker:
-        worker.socket.sendall(frames.apply(1, 0, calls, 1000))
+        worker.socket.sendall(frames.apply(1, 0, calls, 1000, of=worker.of))
         done, wakes = [], set()
         while len(done) < 2:
             _, part, wake_at = worker.answer()
@@ -150,7 +151,7 @@ def test_result_without_encoding_is_an_error_of_its_call(worker: WorkerProcess) 
 
 def test_malformed_arguments_are_refused(worker: WorkerProcess) -> None:
     message = frames.varint(1) * 2 + frames.varint(0) * 2 + bytes([frames.VERSION, 1])
-    message += frames.varint(1) * 3 + frames.varint(0) + frames.text("") * 2
+    message += bytes([1, 0, 1, 1, 0]) + frames.text(frames.COUNTER) + frames.text("")
     message += frames.text("increment") + frames.text(b"\xff\xff")
     malformed = 9
     kind, [(_, outcome)], _ = worker.ask(frames.frame(message))

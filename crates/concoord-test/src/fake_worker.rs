@@ -21,8 +21,8 @@ use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{
-    CANCEL, FromWorker, HostedCall, LOST, REMOVE, SKIPPED, StepProgress, ToWorker, WAKE, Written,
-    read_message, take_frame, write_frame,
+    FromWorker, HostedCall, HostedStep, MethodCall, StepProgress, ToWorker, Written, read_message,
+    take_frame, write_frame,
 };
 use concoord_protocol::value::Value;
 use rustix::cmsg_space;
@@ -46,17 +46,17 @@ struct Fake {
 }
 
 impl Fake {
-    fn run(&mut self, method: &str) -> u64 {
-        match method {
+    fn run(&mut self, step: &HostedStep) -> u64 {
+        let deaths = self.scratch.join(DIES_OF_LOST);
+        if matches!(step, HostedStep::EndSession(_)) && deaths.exists() {
+            let mut deaths = File::options().append(true).open(deaths).expect("it exists");
+            deaths.write_all(b"x").expect("it can be written");
+            process::exit(7)
+        }
+        // Only calls change the object.
+        match step.call().map_or("total", |call| &call.method) {
             "add" => self.total += 1,
-            LOST if self.scratch.join(DIES_OF_LOST).exists() => {
-                let deaths = self.scratch.join(DIES_OF_LOST);
-                let mut deaths = File::options().append(true).open(deaths).expect("it exists");
-                deaths.write_all(b"x").expect("it can be written");
-                process::exit(7)
-            }
-            // These steps don't change the object.
-            "total" | LOST | CANCEL | WAKE | REMOVE | SKIPPED => {}
+            "total" => {}
             "die" => process::exit(7),
             "hang" => thread::sleep(Duration::from_secs(600)),
             "die_once" if self.first_time() => process::exit(7),
@@ -96,7 +96,7 @@ impl Fake {
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => {
                 let mut run = |call: &HostedCall| {
-                    let total = Value::Int(self.run(&call.method).try_into().expect("it is small"));
+                    let total = Value::Int(self.run(&call.step).try_into().expect("it is small"));
                     StepProgress::Ended(
                         call.number,
                         Outcome::Returned(total.encode().expect("it is flat")),
@@ -109,7 +109,7 @@ impl Fake {
                 FromWorker::Done { done: Vec::new(), wake_at: None }
             }
             ToWorker::Snapshot(number)
-            | ToWorker::Export(number)
+            | ToWorker::Export(number, _)
             | ToWorker::Checkpoint(number, _) => {
                 // Larger than the pipe's buffer.
                 let mut state = vec![0; 2 << 20];
@@ -138,6 +138,12 @@ fn interface(class: String) -> Interface {
         |name: &str| Method { name: name.into(), read_only: name == "total", ..Method::default() };
     let names = ["add", "total", "die", "hang", "die_once", "hang_once"];
     Interface { class, doc: String::new(), methods: names.map(method).into() }
+}
+
+/// Returns a call of that method, without arguments.
+pub fn call(number: u64, method: &str) -> HostedCall {
+    let call = MethodCall { method: method.into(), ..MethodCall::default() };
+    HostedCall { number, step: HostedStep::Call(call) }
 }
 
 /// Serves the replica at the standard input until it closes the socket, and ends the process.

@@ -39,6 +39,7 @@ fn view(replica: &Replica) -> View {
 
 fn peer_hello(purpose: Purpose, view: Option<&View>) -> PeerHello {
     PeerHello {
+        embedded: Vec::new(),
         member: Member::new(ReplicaId(66), ([127, 0, 0, 66], 14000).into()),
         view_id: view.map(View::id),
         class: Counter::CLASS.into(),

@@ -115,6 +115,7 @@ fn ask_to_join(member: &Member, through: &Replica) -> Client {
     let mut client = Client::dial(through.address, &token("replica"));
     client.stream.write_all(&PREAMBLE).unwrap();
     client.send(&Hello::Peer(PeerHello {
+        embedded: Vec::new(),
         member: member.clone(),
         view_id: None,
         class: Counter::CLASS.into(),

@@ -32,8 +32,8 @@ pub enum Command {
     /// End a session whose client has been silent for the session timeout, or has too many
     /// unacknowledged replies.
     Expire(SessionId),
-    /// Never run this call: it crashed its object on a majority of the replicas.
-    Skip(CallId),
+    /// Never run this step: it crashed the worker on a majority of the replicas.
+    Skip(StepId),
     /// Make every worker replace its state by a restored snapshot of this state. Then the sets in
     /// it iterate in the same order on all replicas, also on those that start from this snapshot.
     /// The number is the index of the last such entry that had an effect: if another one was
@@ -45,6 +45,41 @@ pub enum Command {
     Wake,
     /// Commit this upgrade, or abort it for this reason. No effect unless it is pending.
     EndUpgrade(UpgradeId, Result<(), UpgradeError>),
+}
+
+/// Identifies a step of the worker on all replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "CallId", into = "CallId")]
+pub enum StepId {
+    /// A step that no client waits for, such as the end of a session, by its number.
+    Internal(u64),
+    /// The call of a client.
+    Call(CallId),
+}
+
+/// In messages, an internal step is a call of the session 0, which no client has.
+impl From<StepId> for CallId {
+    fn from(step: StepId) -> Self {
+        match step {
+            StepId::Internal(sequence) => Self { session: SessionId(0), sequence },
+            StepId::Call(call) => call,
+        }
+    }
+}
+
+impl From<CallId> for StepId {
+    fn from(call: CallId) -> Self {
+        if call.session == SessionId(0) { Self::Internal(call.sequence) } else { Self::Call(call) }
+    }
+}
+
+impl fmt::Display for StepId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Internal(number) => write!(f, "step {number}"),
+            Self::Call(CallId { session, sequence }) => write!(f, "call {session}.{sequence}"),
+        }
+    }
 }
 
 impl Command {
@@ -78,7 +113,7 @@ impl fmt::Display for Command {
             }
             Self::Close(session) => write!(f, "close session {session}"),
             Self::Expire(session) => write!(f, "expire session {session}"),
-            Self::Skip(call) => write!(f, "skip call {}.{}", call.session, call.sequence),
+            Self::Skip(step) => write!(f, "skip {step}"),
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
             Self::Wake => f.write_str("fire timers"),

@@ -5,24 +5,25 @@ use concoord_protocol::message::StepProgress;
 use concoord_protocol::value::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::format::entry::StepId;
+
 /// The hash of an answer: a result, an exception, or the fact that a call is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AnswerHash {
     /// The entry that contains the step.
     pub(crate) index: u64,
-    /// The step: a call of a client, or with session 0 a step that no client requested.
-    pub(crate) step: CallId,
+    pub(crate) step: StepId,
     /// The hash of the call and its answer. It is the same on every replica.
     pub(crate) hash: u64,
 }
 
 impl AnswerHash {
-    pub(super) fn new(index: u64, step: CallId, done: &StepProgress) -> Self {
+    pub(super) fn new(index: u64, step: StepId, done: &StepProgress) -> Self {
         // A step may end other calls before it ends itself. Which step of an entry ends them may
         // differ between replicas: timers fire before the first step that the worker gets.
         let (kind, call, answer) = match done {
-            StepProgress::Ended(_, outcome) => (0, step, hash_of(outcome)),
-            StepProgress::Parked(_) => (1, step, 0),
+            StepProgress::Ended(_, outcome) => (0, step.into(), hash_of(outcome)),
+            StepProgress::Parked(_) => (1, CallId::from(step), 0),
             StepProgress::Woken(_, woken, outcome) => (2, *woken, hash_of(outcome)),
         };
         let parts = [kind, call.session.0, call.sequence];
@@ -56,7 +57,7 @@ mod tests {
 
     fn hash(done: &StepProgress) -> u64 {
         let step = CallId { session: SessionId(1), sequence: 2 };
-        AnswerHash::new(7, step, done).hash
+        AnswerHash::new(7, StepId::Call(step), done).hash
     }
 
     fn raised(name: &str, traceback: &str) -> StepProgress {

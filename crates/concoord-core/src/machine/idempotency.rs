@@ -29,8 +29,7 @@ use concoord_protocol::limits::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Machine;
-use super::directory::Place;
+use super::catalog::Catalog;
 
 /// Outcomes up to this size are stored even beyond [`CLIENT_KEYED_BYTES_MAX`].
 const SMALL_OUTCOME_BYTES: usize = 256;
@@ -87,63 +86,71 @@ impl IdempotencyKeys {
             }
         }
     }
-}
 
-impl Machine {
-    /// Returns where a new call runs, and records its key. A refused call does not use up its key.
+    /// Checks that a call of that client is the first one with its key.
     ///
     /// # Errors
     /// If the call must not run.
-    pub(super) fn place_once(&mut self, call: &Call) -> Result<Place, Refusal> {
-        let Some(key) = call.idempotency_key.filter(|_| !self.is_read_only(call)) else {
-            return self.place(call);
-        };
-        let object = self.normalize(&call.object);
-        let parts = [object.class.as_bytes(), object.name.as_bytes(), call.method.as_bytes()];
-        let seed = parts.iter().fold(call.thread, |seed, part| xxh3_64_with_seed(part, seed));
-        let request = xxh3_64_with_seed(&call.arguments, seed);
-
-        // Look for the key before the guard is checked: the first call may have run while the
-        // fencing token was valid.
-        let name = self.client_name(call).to_owned();
-        if let Some(ClientKeys { calls, .. }) = self.state.idempotency_keys.clients.get(&name) {
-            match calls.get(&key) {
-                Some(first) if first.request == request => return Err(Refusal::Repeated),
-                Some(_) => return Err(Refusal::KeyReused),
-                None if calls.len() >= CLIENT_IDEMPOTENCY_KEYS_MAX => {
-                    return Err(Refusal::IdempotencyQuota);
-                }
-                None => {}
+    pub(super) fn check(
+        &self,
+        client: &str,
+        key: IdempotencyKey,
+        call: &Call,
+        catalog: &Catalog,
+    ) -> Result<(), Refusal> {
+        let Some(ClientKeys { calls, .. }) = self.clients.get(client) else { return Ok(()) };
+        match calls.get(&key) {
+            Some(first) if hashes(call, catalog).any(|hash| hash == first.request) => {
+                Err(Refusal::Repeated)
             }
+            Some(_) => Err(Refusal::KeyReused),
+            None if calls.len() >= CLIENT_IDEMPOTENCY_KEYS_MAX => Err(Refusal::IdempotencyQuota),
+            None => Ok(()),
         }
-        let place = self.place(call)?;
+    }
 
-        let keys = &mut self.state.idempotency_keys;
+    /// Records the first call with a key, at that log time.
+    pub(super) fn record(
+        &mut self,
+        client: &str,
+        key: IdempotencyKey,
+        call: &Call,
+        catalog: &Catalog,
+        clock_ms: u64,
+    ) {
+        let request = hashes(call, catalog).next().expect("a class has a name");
         let first = KeyedCall { id: call.id(), request, outcome: None };
-        keys.clients.entry(name.clone()).or_default().calls.insert(key, first);
-        keys.running.insert(call.id(), (name.clone(), key));
+        self.clients.entry(client.into()).or_default().calls.insert(key, first);
+        self.running.insert(call.id(), (client.into(), key));
         let lifetime_ms = IDEMPOTENCY_KEY_LIFETIME.as_secs() * 1000;
-        keys.expirations.push_back((self.state.clock_ms.saturating_add(lifetime_ms), name, key));
-        Ok(place)
+        self.expirations.push_back((clock_ms.saturating_add(lifetime_ms), client.into(), key));
     }
 
-    /// Returns the outcome of the first call that had the key of this read.
-    pub(super) fn keyed_outcome(&self, read: &Call) -> Outcome {
-        let client = self.state.idempotency_keys.clients.get(self.client_name(read));
-        let first = client.zip(read.idempotency_key).and_then(|(it, key)| it.calls.get(&key));
-        let Some(first) = first else { return Outcome::Refused(Refusal::OutcomeLost) };
-        if let Some(outcome) = &first.outcome {
-            return outcome.clone();
+    /// Returns the outcome of the first call with that key. `may_end` tells whether a call that has
+    /// none yet may still get one.
+    pub(super) fn outcome(
+        &self,
+        client: &str,
+        key: Option<IdempotencyKey>,
+        may_end: impl FnOnce(CallId) -> bool,
+    ) -> Outcome {
+        let first = self.clients.get(client).zip(key).and_then(|(it, key)| it.calls.get(&key));
+        match first {
+            None => Outcome::Refused(Refusal::OutcomeLost),
+            Some(KeyedCall { outcome: Some(outcome), .. }) => outcome.clone(),
+            Some(first) if may_end(first.id) => Outcome::Refused(Refusal::Repeated),
+            Some(_) => Outcome::Refused(Refusal::Cancelled),
         }
-        // The end of a session cancels its parked calls, and records no outcome for them. An
-        // unfinished step of the worker may still end the call in another way.
-        let may_end = self.state.sessions.contains(first.id.session)
-            || self.unfinished_steps().next().is_some();
-        Outcome::Refused(if may_end { Refusal::Repeated } else { Refusal::Cancelled })
     }
+}
 
-    fn client_name(&self, call: &Call) -> &str {
-        let origin = self.state.sessions.origin(call.session);
-        origin.and_then(|origin| origin.client_name.as_deref()).unwrap_or_default()
-    }
+/// Returns the hash of a request for each name of its class, since the class may be renamed between
+/// two attempts. The first name of the default class is the empty one.
+fn hashes<'a>(call: &'a Call, catalog: &'a Catalog) -> impl Iterator<Item = u64> {
+    let is_default = catalog.resolve(&call.object.class) == catalog.default_class;
+    is_default.then_some("").into_iter().chain(catalog.names(&call.object.class)).map(|class| {
+        let parts = [class.as_bytes(), call.object.name.as_bytes(), call.method.as_bytes()];
+        let seed = parts.iter().fold(call.thread, |seed, part| xxh3_64_with_seed(part, seed));
+        xxh3_64_with_seed(&call.arguments, seed)
+    })
 }

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
+use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::version::{Version, Versions};
 use concoord_protocol::view::{Cause, View};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::catalog::Catalog;
 use super::directory::{Directory, ObjectId};
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
+use super::version1::OldState;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::error::RestoreError;
@@ -31,6 +35,9 @@ const STEPS_PER_MS: u64 = 1000;
 /// all JSON parsers read exactly, also if a clock is wrong.
 const SKIP_MS_MAX: u64 = (7 << 50) / STEPS_PER_MS;
 
+/// The objects that live in the replica, each with its encoded state.
+pub(super) type EncodedObjects = Vec<(ObjectId, Bytes)>;
+
 /// The state of the state machine, without the objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
@@ -46,14 +53,14 @@ pub(crate) struct State {
     /// Number of calls that have ended.
     pub(crate) calls: u64,
     /// A digest of the outcomes of all calls of built-in objects.
-    outcomes: u64,
+    pub(super) outcomes: u64,
     /// The sum of the hashes of all answers of hosted objects. A sum does not depend on the order:
     /// a skipped call ends before earlier calls that a slow worker has not finished.
     pub(crate) answers: u64,
     /// The last entry that had a checkpoint.
     pub(crate) last_checkpoint: u64,
     /// Skipped steps of the worker that no client requested.
-    skipped: BTreeSet<u64>,
+    pub(super) skipped: BTreeSet<u64>,
     pub(super) directory: Directory,
     pub(super) waits: Waits,
     pub(super) watches: Watches,
@@ -62,7 +69,7 @@ pub(crate) struct State {
     /// For each revoked client name: the time up to which its tokens are invalid, in milliseconds
     /// since 1970.
     pub(crate) revocations: BTreeMap<String, u64>,
-    pub(super) code: Arc<Code>,
+    pub(crate) catalog: Arc<Catalog>,
     pub(crate) upgrade: Option<PendingUpgrade>,
     pub(super) idempotency_keys: IdempotencyKeys,
 }
@@ -74,68 +81,98 @@ impl Snapshot {
     /// If this version can't decode the state.
     pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
         Versions::SUPPORTED.check(self.version())?;
-        State::decode(&self.state).map(|(state, _)| state.summary())
+        // The summary does not depend on the default class.
+        State::decode(&self.state, "").map(|(state, _)| state.summary())
     }
 
-    /// Replaces the code in a backup. Returns the migration that the caller must apply to
-    /// [`Snapshot::object`].
+    /// Replaces the code in a backup of that default class. The new code must have all classes of
+    /// the old one. Returns the migration that the caller must apply to [`Snapshot::object`], by the
+    /// rules of the latest version, which the backup has from now on.
     ///
     /// # Errors
     /// If this version can't decode the state.
-    pub fn replace_code(&mut self, code: Arc<Code>) -> Result<Migration, RestoreError> {
-        let (mut state, built_ins) = State::decode(&self.state)?;
-        state.code = Arc::clone(&code);
-        self.state = state.encode(&built_ins);
+    pub fn replace_code(
+        &mut self,
+        default_class: &str,
+        code: Arc<Code>,
+    ) -> Result<Migration, RestoreError> {
+        let (mut state, objects) = State::decode(&self.state, default_class)?;
+        let catalog = Arc::make_mut(&mut state.catalog);
+        catalog.code = Arc::clone(&code);
+        catalog.renamed.retain(|old, _| !code.has(old));
+        state.view.version = Versions::SUPPORTED.max;
+        self.state = state.encode(&objects);
         Ok(state.migration_to(code, Duration::MAX))
     }
 }
 
-/// A copy of the state, with the encoded built-in objects.
+/// A copy of the state, with the encoded objects of this process.
 pub(crate) struct CapturedState {
     pub(crate) state: State,
-    pub(super) built_ins: Vec<(ObjectId, Bytes)>,
+    pub(super) objects: EncodedObjects,
 }
 
 impl CapturedState {
     pub(crate) fn encode(&self) -> Bytes {
-        self.state.encode(&self.built_ins)
+        self.state.encode(&self.objects)
     }
 }
 
 impl State {
-    pub(super) fn new(view: View, code: Arc<Code>) -> Self {
-        Self { view, code, ..Self::default() }
+    /// Returns the state of a new cluster, which has the default object.
+    pub(super) fn new(view: View, catalog: Catalog) -> Self {
+        let mut directory = Directory::default();
+        let name = ObjectName { class: catalog.default_class.clone(), name: String::new() };
+        directory.insert(ObjectId::FIRST, name);
+        Self { view, directory, catalog: Arc::new(catalog), ..Self::default() }
+    }
+
+    /// Returns the object with that name, if it exists. Its class may have any of its names.
+    pub(super) fn find(&self, name: &ObjectName) -> Option<ObjectId> {
+        self.directory.find(self.catalog.resolve(&name.class), &name.name)
+    }
+
+    /// Returns the name in the token of a caller. Operators share the empty name.
+    pub(super) fn client_name(&self, call: &Call) -> &str {
+        let origin = self.sessions.origin(call.session);
+        origin.and_then(|origin| origin.client_name.as_deref()).unwrap_or_default()
     }
 
     /// Returns the migration to that code at the last step.
-    pub(super) const fn migration_to(&self, code: Arc<Code>, timeout: Duration) -> Migration {
+    pub(super) fn migration_to(&self, code: Arc<Code>, timeout: Duration) -> Migration {
         Migration {
             id: UpgradeId(self.step),
             time_ms: self.time_ms,
             clock_ms: self.clock_ms,
             code,
             timeout,
+            changes: ClassChanges::default(),
         }
     }
 
-    /// Decodes the state and the built-in objects. The objects share the memory of `encoded`.
-    pub(crate) fn decode(encoded: &Bytes) -> Result<(Self, Vec<(ObjectId, Bytes)>), RestoreError> {
-        let (state, objects): (Self, Vec<(ObjectId, &[u8])>) =
-            postcard::from_bytes(encoded).map_err(RestoreError::InvalidState)?;
-        let objects = objects.into_iter().map(|(id, object)| (id, encoded.slice_ref(object)));
-        Ok((state, objects.collect()))
+    /// Decodes the state and the objects. A state of version 1 may need the default class.
+    pub(super) fn decode(
+        encoded: &Bytes,
+        default_class: &str,
+    ) -> Result<(Self, EncodedObjects), RestoreError> {
+        if encoded.first() == Some(&Version::V1.0) {
+            let (state, objects) = decode::<OldState>(encoded)?;
+            return Ok((state.into_state(&objects, default_class), objects));
+        }
+        decode(encoded)
     }
 
     pub(crate) fn summary(self) -> SnapshotSummary {
-        let Self { view, sessions, time_ms, calls, code, .. } = self;
+        let Self { view, sessions, time_ms, calls, catalog, .. } = self;
+        let code = Arc::clone(&catalog.code);
         SnapshotSummary { view, sessions: sessions.len(), calls, time_ms, code }
     }
 
-    fn encode(&self, built_ins: &[(ObjectId, Bytes)]) -> Bytes {
-        // Objects may take gigabytes, so allocate the memory once.
-        let objects = built_ins.iter().map(|(_, object)| object.len() + 16).sum();
-        let state = postcard::to_extend(&(self, built_ins), Vec::with_capacity(objects));
-        state.expect("encoding into memory can't fail").into()
+    fn encode(&self, objects: &[(ObjectId, Bytes)]) -> Bytes {
+        if self.view.version < Version::V2 {
+            return encode(&OldState::of(self), objects);
+        }
+        encode(self, objects)
     }
 
     /// Continues with step numbers, and so with fencing tokens, that the cluster can't have reached
@@ -211,4 +248,19 @@ impl State {
         let answers = [self.outcomes, self.answers];
         xxh3_64_with_seed(answers.map(u64::to_le_bytes).as_flattened(), sessions)
     }
+}
+
+fn encode(state: &impl Serialize, objects: &[(ObjectId, Bytes)]) -> Bytes {
+    // Objects may take gigabytes, so allocate the memory once.
+    let bytes = objects.iter().map(|(_, object)| object.len() + 16).sum();
+    let encoded = postcard::to_extend(&(state, objects), Vec::with_capacity(bytes));
+    encoded.expect("encoding into memory can't fail").into()
+}
+
+/// The objects share the memory of `encoded`.
+fn decode<S: DeserializeOwned>(encoded: &Bytes) -> Result<(S, EncodedObjects), RestoreError> {
+    let (state, objects): (S, Vec<(ObjectId, &[u8])>) =
+        postcard::from_bytes(encoded).map_err(RestoreError::InvalidState)?;
+    let objects = objects.into_iter().map(|(id, object)| (id, encoded.slice_ref(object)));
+    Ok((state, objects.collect()))
 }

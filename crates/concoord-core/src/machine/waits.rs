@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use concoord_protocol::call::{CallId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::ObjectId;
+use super::directory::ObjectId;
 
 const LAST_CALL: CallId = CallId { session: SessionId(u64::MAX), sequence: u64::MAX };
 

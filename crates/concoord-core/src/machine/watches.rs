@@ -8,7 +8,7 @@ use concoord_protocol::call::{CallId, Caller, SessionId};
 use concoord_protocol::limits::{SESSION_WATCHES_MAX, WATCH_BYTES_MAX, WATCH_CHANGES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::ObjectId;
+use super::directory::ObjectId;
 use crate::object::Output;
 
 /// Maximum changes in one reply.
@@ -161,10 +161,6 @@ impl Watches {
     /// Removes a call. Returns whether it waited for a change.
     pub(super) fn unpark(&mut self, object: ObjectId, call: CallId) -> bool {
         self.waiting.remove(&(object, call))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.watched.is_empty()
     }
 
     /// Returns the number of watchers of that object.

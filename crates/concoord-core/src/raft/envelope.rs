@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId};
 use protobuf::Message as _;
 use raft_rs::eraftpb::{
@@ -108,6 +109,11 @@ impl Envelope {
     #[must_use]
     pub const fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
+    }
+
+    /// Returns the [version](Snapshot::version) of the snapshot, if there is one.
+    pub(crate) fn snapshot_version(&self) -> Option<Version> {
+        self.snapshot.as_ref()?.state.first().copied().map(Version)
     }
 
     /// Whether this reports or needs data that the sender must persist first: its term, its vote,

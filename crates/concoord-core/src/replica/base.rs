@@ -145,7 +145,7 @@ impl Base {
 
     /// Returns the view after the last applied entry, whether this replica is a member or not.
     pub(crate) const fn view(&self) -> &View {
-        &self.machine.state.view
+        &self.machine.state().view
     }
 
     /// Returns the view if this replica has joined. It may have been removed since.
@@ -274,7 +274,7 @@ impl Base {
 
     /// Returns the times of an entry that is proposed now.
     pub(crate) fn entry_times(&mut self) -> Times {
-        let State { time_ms, clock_ms, .. } = self.machine.state;
+        let State { time_ms, clock_ms, .. } = *self.machine.state();
         self.clock.entry_times(self.consensus.term(), Times { time_ms, clock_ms })
     }
 
@@ -295,7 +295,7 @@ impl Base {
     /// Sends a message to all other voters with objects.
     pub(crate) fn send_to_voters_with_objects(&mut self, message: &PeerMessage) {
         let me = self.config.member.id;
-        let others = self.machine.state.view.voters_with_objects().filter(|other| other.id != me);
+        let others = self.machine.state().view.voters_with_objects().filter(|other| other.id != me);
         self.actions.extend(others.map(|other| Action::Send(other.id, message.clone())));
     }
 

@@ -238,9 +238,10 @@ pub enum WorkerAction {
 pub enum CodeAction {
     /// Replace the worker by one with this code, whose objects are in their initial state. Like
     /// [`WorkerAction::Restore`], this cancels all earlier requests except reads.
-    /// [`Event::Restored`] follows.
-    Load(Arc<Code>),
-    /// After all earlier requests, copy the objects to a second worker and migrate them there.
+    /// [`Event::Restored`] follows. The text is the default class. Empty code needs no worker.
+    Load(Arc<Code>, String),
+    /// After all earlier requests, copy the objects to a second worker and migrate them there. Without
+    /// a first worker, the second one starts with no objects.
     /// [`Event::Prepared`] follows. The version is that of the cluster.
     Prepare(Migration, Version),
     /// Replace the worker by the second one, which has this code. Later requests wait until the

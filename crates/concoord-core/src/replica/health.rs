@@ -17,7 +17,6 @@ mod worker_lag;
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
-use concoord_protocol::call::CallId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::view::{ReplicaId, Role, View};
@@ -26,6 +25,7 @@ use tracing::Level;
 use self::crashes::{CrashVerdict, Crashes};
 use self::divergence::Divergence;
 use self::worker_lag::WorkerLag;
+use crate::format::entry::StepId;
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage};
 use crate::replica::base::{Base, Phase, RejoinReason};
@@ -95,7 +95,7 @@ impl CallRate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
     /// The log must skip this call on all replicas.
-    Skip(CallId),
+    Skip(StepId),
     /// This replica must leave, and join again to install the state of the others.
     Rejoin(RejoinReason),
     /// This replica has just been found to have diverged: it must serve no clients.
@@ -111,7 +111,7 @@ impl Health {
         let has_uncommitted = base.is_serving_leader() && consensus.uncommitted() > 0;
         self.uncommitted.update(has_uncommitted.then(|| consensus.commit_index() + 1), now);
         self.worker.measure(oldest_read, base);
-        self.rate.update(base.machine.state.calls, now);
+        self.rate.update(base.machine.state().calls, now);
     }
 
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
@@ -265,8 +265,7 @@ impl Health {
     /// calls only while its own worker keeps up.
     pub(crate) fn is_worker_full(&self, base: &Base) -> bool {
         let waits = self.crashes.is_stuck() || matches!(base.phase(), Phase::Leaving { .. });
-        base.machine.unfinished_bytes() > UNFINISHED_BYTES_MAX
-            && (!waits || base.is_serving_leader())
+        base.machine.steps().bytes() > UNFINISHED_BYTES_MAX && (!waits || base.is_serving_leader())
     }
 
     /// The worker must restore a snapshot at that index, which replaces all unfinished calls.
@@ -339,7 +338,7 @@ impl Health {
 
     /// The worker has crashed twice at the call of that number.
     pub(crate) fn handle_worker_crash(&mut self, number: u64, base: &mut Base) -> Option<Remedy> {
-        let Some(CallId { session, sequence }) = base.machine.hosted(number) else {
+        let Some(step) = base.machine.steps().id_of(number) else {
             // New workers crash at a call that has run here before, and that they have to repeat to
             // reach the present state. It can't be skipped: its reply may have reached the client.
             // If the worker is about to get another state, this does not matter.
@@ -350,7 +349,7 @@ impl Health {
             }
             return None;
         };
-        let text = format!("call {sequence} of session {session} crashed the object twice");
+        let text = format!("{step} crashed the object twice");
         base.note(Level::ERROR, text);
         self.crashes.set_stuck(number);
         self.report_crash(base)
@@ -367,7 +366,7 @@ impl Health {
     pub(crate) fn handle_crash_report(
         &mut self,
         by: ReplicaId,
-        call: CallId,
+        call: StepId,
         base: &mut Base,
     ) -> Option<Remedy> {
         match self.crashes.handle_report(by, call, base)? {
@@ -380,7 +379,7 @@ impl Health {
     }
 
     /// Another replica has run the call.
-    pub(crate) fn handle_ran_elsewhere(&mut self, call: CallId, base: &Base) -> Option<Remedy> {
+    pub(crate) fn handle_ran_elsewhere(&mut self, call: StepId, base: &Base) -> Option<Remedy> {
         let must_rejoin = self.crashes.ran_elsewhere(call, base);
         must_rejoin.then_some(Remedy::Rejoin(RejoinReason::CallRanElsewhere))
     }

@@ -560,7 +560,7 @@ impl Membership {
             }
         };
         notices::note_change(&change, base);
-        base.machine.state.view.apply(change);
+        base.machine.apply_change(change);
         if let Some(member) = removed {
             // Its earlier requests are obsolete.
             self.changes.forget(member.id);
@@ -596,7 +596,7 @@ impl Membership {
             }
         }
         let Base { liveness, machine, .. } = base;
-        let view = &machine.state.view;
+        let view = &machine.state().view;
         liveness.retain_processes(|id| {
             view.member(*id).is_some()
                 || self.contacts.is_outsider(*id)
@@ -629,7 +629,7 @@ impl Membership {
         if known.is_some_and(|known| known.address != peer.address) {
             base.actions.push(Action::Contacts);
         }
-        base.liveness.announce(peer.clone(), &base.machine.state.view);
+        base.liveness.announce(peer.clone(), &base.machine.state().view);
         self.record_process(peer, base);
     }
 

@@ -49,15 +49,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_protocol::call::{
-    Call, CallId, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId,
-};
-use concoord_protocol::interface::is_callable;
+use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, Refusal, SessionId};
+use concoord_protocol::classes::ClassKind;
+use concoord_protocol::interface::{Interface, is_callable};
 use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
     SESSION_IDLE_REPLY_BYTES,
 };
 use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
@@ -67,9 +67,9 @@ use self::proposal_queue::ProposalQueue;
 use self::reads::{Read, ReadKind, Reads};
 use self::replies::Replies;
 use self::session_activity::SessionActivity;
-use crate::format::entry::{Command, in_parts, pack};
+use crate::format::entry::{Command, StepId, in_parts, pack};
 use crate::machine::session::Sessions;
-use crate::machine::{Effect, Ending, Machine, is_meta, unknown};
+use crate::machine::{Effect, Ending, Machine};
 use crate::peer::PeerMessage;
 use crate::replica::base::Base;
 use crate::replica::events::{Action, WorkerAction};
@@ -117,7 +117,6 @@ impl Requests {
         base: &Base,
         not_ready: Option<NotReady>,
     ) -> Welcome {
-        let class = &base.machine.interface().class;
         let Some(view) = base.joined_view().filter(|view| !view.is_provisional()) else {
             return Welcome::NotYet(text(not_ready));
         };
@@ -129,14 +128,12 @@ impl Requests {
                 hello.versions
             ));
         };
-        if let Some(wanted) = &hello.class
-            && base.machine.interface_of(wanted).is_none()
+        let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
+        // A session may use other classes, too. So it continues if the first one was removed.
+        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
+            && let Err(refusal) = interface_for_client(wanted, &base.machine)
         {
-            return Welcome::Refused(format!(
-                "this cluster hosts {class} and the built-in classes, but not {}: start another \
-                 cluster for it (`concoord replica -o`), on other ports",
-                shorten(wanted)
-            ));
+            return Welcome::Refused(refusal.to_string());
         }
         let leader = base.serving_leader().and_then(|leader| view.member(leader));
         Welcome::Client {
@@ -145,7 +142,7 @@ impl Requests {
             replica: base.config().member.address.clone(),
             leader: leader.map(|leader| leader.address.clone()),
             members: view.voters_with_objects().map(|member| member.address.clone()).collect(),
-            class: class.clone(),
+            class: base.machine.default_class().into(),
             session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
                 .unwrap_or(u64::MAX),
         }
@@ -168,12 +165,9 @@ impl Requests {
             Request::Close(session) => self.submit(connection, Command::Close(session)),
             Request::Cancel(call) => self.submit(connection, Command::Cancel(call)),
             Request::Interface(class) => {
-                let answer = match base.machine.interface_of(&class) {
-                    Some(interface) => Answer::Interface(interface.clone()),
-                    None => {
-                        let name = ObjectName { class, name: String::new() };
-                        Answer::NoInterface(unknown(&name))
-                    }
+                let answer = match interface_for_client(&class, &base.machine) {
+                    Ok(interface) => Answer::Interface(interface.clone()),
+                    Err(refusal) => Answer::NoInterface(refusal),
                 };
                 base.answer(connection, answer);
                 Ok(())
@@ -267,7 +261,7 @@ impl Requests {
         connection: ConnectionId,
         base: &Base,
     ) {
-        if base.machine.state.sessions.contains(session) {
+        if base.machine.state().sessions.contains(session) {
             self.activity.active(session, connection, base.now());
         }
     }
@@ -283,7 +277,7 @@ impl Requests {
     /// [`SESSION_IDLE_REPLY_BYTES`], this proposes a command that deletes them on all replicas. A
     /// lost proposal needs no retry: the client repeats the acknowledgement with each keep-alive.
     fn acknowledge(&mut self, session: SessionId, acked: u64, received: Vec<u64>, base: &Base) {
-        let kept = base.machine.state.sessions.reply_bytes(session);
+        let kept = base.machine.state().sessions.reply_bytes(session);
         if kept < SESSION_IDLE_REPLY_BYTES || received.len() > RECEIVED_MAX {
             return;
         }
@@ -333,7 +327,7 @@ impl Requests {
         let silent = self.activity.silent(silent_since(base), applied);
         self.queue.extend(silent.into_iter().map(Command::Expire));
         // A client that acknowledges no replies would fill the memory of all replicas.
-        for session in base.machine.state.sessions.overfull() {
+        for session in base.machine.state().sessions.overfull() {
             if self.activity.is_expiring(session) {
                 continue;
             }
@@ -350,7 +344,7 @@ impl Requests {
             return;
         }
         let since = silent_since(base);
-        let overfull = LazyCell::new(|| base.machine.state.sessions.overfull());
+        let overfull = LazyCell::new(|| base.machine.state().sessions.overfull());
         let Self { queue, activity, .. } = self;
         queue.retain_own(|command| {
             let Command::Expire(session) = command else { return true };
@@ -381,7 +375,7 @@ impl Requests {
 
     /// Starts to count the silence of all sessions now.
     pub(crate) fn reset_activity(&mut self, base: &Base) {
-        self.activity.reset(base.machine.state.sessions.ids(), base.now());
+        self.activity.reset(base.machine.state().sessions.ids(), base.now());
     }
 
     /// Proposes the queued commands, or forwards them to the leader.
@@ -422,7 +416,7 @@ impl Requests {
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if room == Room::Any {
             let timer = base.machine.due();
-            let applied_ms = base.machine.state.clock_ms;
+            let applied_ms = base.machine.state().clock_ms;
             if base.clock.must_wake(timer, applied_ms, times.clock_ms) {
                 self.queue.push(Command::Wake);
             }
@@ -481,8 +475,8 @@ impl Requests {
 
     /// Queues the command that makes all replicas skip a call, before all others: they may wait for
     /// it.
-    pub(crate) fn enqueue_skip(&mut self, call: CallId) {
-        let skip = Command::Skip(call);
+    pub(crate) fn enqueue_skip(&mut self, step: StepId) {
+        let skip = Command::Skip(step);
         if !self.queue.iter().any(|command| *command == skip) {
             self.queue.push_first(skip);
         }
@@ -575,7 +569,7 @@ impl Requests {
                     ReadKind::Call(call) => self.answer_read(connection, call, base),
                     ReadKind::KeepAlive(session) => {
                         self.connections.discharge(connection, 0);
-                        let is_open = base.machine.state.sessions.contains(session);
+                        let is_open = base.machine.state().sessions.contains(session);
                         let answer =
                             if is_open { Answer::Alive(session) } else { Answer::Expired(session) };
                         base.answer(connection, answer);
@@ -586,7 +580,7 @@ impl Requests {
         }
         let calls = self.reads.take_hosted(&mut base.machine);
         if !calls.is_empty() {
-            let (time_ms, version) = (base.machine.state.time_ms, base.view().version);
+            let (time_ms, version) = (base.machine.state().time_ms, base.view().version);
             base.actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
         }
         backups
@@ -704,7 +698,8 @@ impl Requests {
             | Effect::HostDeferred(..)
             | Effect::Skip(_)
             | Effect::Checkpoint
-            | Effect::UpgradeEnded(_) => {}
+            | Effect::Upgraded(_)
+            | Effect::UpgradeAborted(_) => {}
         }
     }
 
@@ -810,21 +805,31 @@ fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         let words = format!("a call acknowledges at most {RECEIVED_MAX} received replies");
         return Some(Refusal::Malformed(words));
     }
-    let Some(interface) = machine.interface_of(&call.object.class) else {
-        return Some(unknown(&call.object));
+    if let Some(operation) = Operation::of(&call.method) {
+        let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
+        let words = "this read must bypass the log, so it can't acknowledge replies";
+        return would_be_logged.then(|| Refusal::Malformed(words.into()));
+    }
+    // This replica may not have applied the latest upgrade. So a call of an unknown class or method
+    // enters the log, unless the class is a built-in one, and the state machine checks it.
+    let class = machine.class(&call.object.class);
+    let may_exist = match class.filter(|class| class.kind == ClassKind::BuiltIn) {
+        Some(class) => class.interface.method(&call.method).is_some(),
+        None => call.method.len() <= METHOD_BYTES_MAX,
     };
-    if is_meta(&call.method) {
-        return None;
-    }
-    // This replica may not have applied the latest upgrade. So a call of an unknown method of a
-    // hosted class enters the log, and the state machine checks it.
-    let may_exist = interface.method(&call.method).is_some()
-        || machine.is_hosted(&call.object.class) && call.method.len() <= METHOD_BYTES_MAX;
-    if !is_callable(&call.method) || !may_exist {
-        let class = interface.class_name().into();
-        return Some(Refusal::NoSuchMethod { class, method: shorten(&call.method) });
-    }
-    None
+    (!is_callable(&call.method) || !may_exist).then(|| {
+        let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());
+        Refusal::NoSuchMethod { class: shorten(class), method: shorten(&call.method) }
+    })
+}
+
+/// Returns the interface of a class, or tells the client that there is none. That of a pending
+/// upgrade counts: the leader may have committed it, and answered the operator.
+fn interface_for_client<'a>(class: &str, machine: &'a Machine) -> Result<&'a Interface, Refusal> {
+    let pending = machine.pending_upgrade().into_iter();
+    let mut pending = pending.flat_map(|it| it.code.interfaces.iter().chain(&it.changes.embedded));
+    let found = machine.interface_of(class).or_else(|| pending.find(|it| it.class == class));
+    found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
 }
 
 /// Returns the earliest last contact with which a session stays open.

@@ -419,7 +419,7 @@ impl Snapshots {
     fn send_backups(&mut self, snapshot: &Snapshot, base: &mut Base) {
         let view = base.view();
         let metadata = SnapshotMetadata {
-            class: base.machine.interface().class.clone(),
+            class: base.machine.default_class().into(),
             cluster: Some(view.cluster),
             recovery_epoch: view.recovery_epoch,
             written_ms: base.clock.wall_ms(),
@@ -452,7 +452,8 @@ impl Snapshots {
 
     /// Whether the state has contained sets, here or on the replica that it came from.
     fn has_sets(&self, base: &Base) -> bool {
-        self.checkpoints.has_sets || base.machine.state.last_checkpoint > 0
+        base.machine.has_worker()
+            && (self.checkpoints.has_sets || base.machine.state().last_checkpoint > 0)
     }
 
     /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
@@ -467,7 +468,7 @@ impl Snapshots {
             return None;
         }
         checkpoints.proposed = Some(now);
-        Some(Command::Checkpoint(base.machine.state.last_checkpoint))
+        Some(Command::Checkpoint(base.machine.state().last_checkpoint))
     }
 
     /// Applies the checkpoint in the entry of that index and term: the worker writes its
@@ -476,7 +477,7 @@ impl Snapshots {
         self.checkpoints.is_wanted = false;
         self.checkpoints.proposed = None;
         let number = base.machine.next_number();
-        let position = base.consensus.begin_snapshot_at(at, &base.machine.state.view);
+        let position = base.consensus.begin_snapshot_at(at, &base.machine.state().view);
         // A capture that is under way contains sets, too.
         let before = self.capture.take();
         let save = self.is_save_due(base) || before.is_some_and(|capture| capture.save);

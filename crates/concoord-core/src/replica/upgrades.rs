@@ -25,6 +25,13 @@
 //! 4. At a commit, the second worker replaces the first one. At an abort, the second worker is
 //!    killed. In both cases the deferred steps then run.
 //!
+//! # Classes
+//!
+//! The same steps add, rename and remove classes. The first worker renames and drops objects while
+//! it writes its copy, and the state machine changes its catalog at the commit. Deferred calls then
+//! get the new name of their class, or are refused if it has gone. To prepare for an embedded class,
+//! a replica checks that its program has it.
+//!
 //! # Invariants
 //!
 //! - The hosted objects don't change while an upgrade is pending. So all replicas migrate the same
@@ -62,10 +69,13 @@ use std::time::Duration;
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{PeerHello, Welcome};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role};
 
 use crate::format::entry::Command;
+use crate::machine::check_registered;
 use crate::peer::PeerMessage;
+use crate::raft::Envelope;
 use crate::replica::base::{Base, Phase};
 use crate::replica::events::CodeAction;
 
@@ -77,6 +87,8 @@ pub(crate) struct Upgrades {
     /// Whether a member with objects has welcomed this replica. That welcome contains the cluster's
     /// code if this replica has other code.
     is_code_compared: bool,
+    /// Whether the last member that has connected has another default class.
+    has_other_default_class: bool,
 }
 
 /// The first phase of the pending upgrade, as this replica sees it.
@@ -92,16 +104,25 @@ struct Preparation {
 impl Upgrades {
     /// Starts the migration if an upgrade has begun. Call it after each entry and each snapshot.
     pub(crate) fn prepare(&mut self, base: &mut Base) {
-        let Some(upgrade) = base.machine.pending_upgrade() else {
+        let Some(migration) = base.machine.pending_upgrade() else {
             self.preparation = None;
             return;
         };
-        let id = upgrade.migration.id;
+        let id = migration.id;
         if self.preparation.as_ref().is_none_or(|preparation| preparation.id != id) {
-            let deadline = base.now().saturating_add(upgrade.migration.timeout);
-            self.preparation = Some(Preparation { id, deadline, results: BTreeMap::new() });
-            let prepare = CodeAction::Prepare(upgrade.migration.clone(), base.view().version);
-            base.actions.push(prepare.into());
+            let deadline = base.now().saturating_add(migration.timeout);
+            let mut results = BTreeMap::new();
+            match check_registered(&migration.changes.embedded, base.machine.classes()) {
+                Ok(()) if migration.code != *base.machine.code() => {
+                    let prepare = CodeAction::Prepare(migration.clone(), base.view().version);
+                    base.actions.push(prepare.into());
+                }
+                // There is nothing to migrate.
+                checked => {
+                    results.extend([(base.id(), checked.map_err(|it| it.to_string().into()))])
+                }
+            }
+            self.preparation = Some(Preparation { id, deadline, results });
         }
     }
 
@@ -145,8 +166,9 @@ impl Upgrades {
             && needs_state(base)
             && code != base.machine.code()
         {
-            base.machine.set_code(Arc::clone(code));
-            base.actions.push(CodeAction::Load(Arc::clone(code)).into());
+            base.machine.adopt_code(Arc::clone(code));
+            let default_class = base.machine.default_class().into();
+            base.actions.push(CodeAction::Load(Arc::clone(code), default_class).into());
             self.is_loading = true;
         }
     }
@@ -157,6 +179,22 @@ impl Upgrades {
     pub(crate) fn lacks_code_of(&self, peer: &PeerHello, base: &Base) -> bool {
         let differs = !peer.member.witness && peer.fingerprint != base.machine.code().fingerprint;
         needs_state(base) && (self.is_loading || differs && !self.is_code_compared)
+    }
+
+    /// Notes the default class of a peer whose connection was accepted.
+    pub(crate) fn compare_default_class(&mut self, peer: &PeerHello, base: &Base) {
+        if peer.view_id.is_some() && !peer.member.witness {
+            self.has_other_default_class = peer.class != base.machine.default_class();
+        }
+    }
+
+    /// Whether this joining replica must ignore a message, and wait for a later snapshot. One of
+    /// version 1 does not name the default class, and a leader may still have one after the version
+    /// was raised.
+    pub(crate) fn would_misread(&self, message: &Envelope, base: &Base) -> bool {
+        self.has_other_default_class
+            && needs_state(base)
+            && message.snapshot_version() == Some(Version::V1)
     }
 
     pub(crate) const fn code_loaded(&mut self) {

@@ -207,11 +207,15 @@ impl Harness {
         let done =
             given.iter().map(|call| StepProgress::Ended(call.number, outcome.clone())).collect();
         self.step(Event::Done(done, None));
-        given.iter().filter(|call| call.call.session.0 > 0).count()
+        given.iter().filter(|call| call.step.label().0.session.0 > 0).count()
     }
 
     fn open_bytes(&self) -> usize {
-        self.open_calls.iter().map(|call| call.arguments.len()).sum()
+        self.open_calls
+            .iter()
+            .filter_map(|it| it.step.call())
+            .map(|call| call.arguments.len())
+            .sum()
     }
 
     /// Why the replica is not ready; `None` if it is.
@@ -245,7 +249,7 @@ fn config(durable: bool) -> Config {
 }
 
 fn hosting() -> Hosting {
-    Hosting::worker(vec![LIST.clone()])
+    crate::list::hosted(&LIST)
 }
 
 #[test]
@@ -501,9 +505,9 @@ fn exceed_reply_limit(harness: &mut Harness) -> Vec<u64> {
         harness.step(Event::Done(vec![StepProgress::Parked(waiting.number)], None));
         harness.call(0, 1, "append", 0);
         let number = harness.open_calls.pop().unwrap().number;
-        let woken = StepProgress::Woken(number, waiting.call, large.clone());
+        let woken = StepProgress::Woken(number, waiting.step.label().0, large.clone());
         harness.step(Event::Done(vec![woken, StepProgress::Ended(number, small.clone())], None));
-        parked.push(waiting.call.sequence);
+        parked.push(waiting.step.label().0.sequence);
     }
     parked
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use concoord_core::error::RestoreError;
 use concoord_core::object::BoundCall;
 use concoord_core::object::{Context, Object, Output, Reply, Restore};
+use concoord_core::replica::Hosting;
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::{Interface, Method};
@@ -20,6 +21,20 @@ pub(crate) static LIST: LazyLock<Interface> = LazyLock::new(|| {
     ];
     Interface { class: "test.List".into(), doc: String::new(), methods }
 });
+
+/// Returns the classes of a replica whose worker has loaded that class.
+pub(crate) fn hosted(interface: &Interface) -> Hosting {
+    let code = Arc::new(Code { interfaces: vec![interface.clone()], ..Code::default() });
+    Hosting { code, ..Hosting::new(&interface.class) }
+}
+
+/// Returns the classes of a replica whose program has registered the default class.
+pub(crate) fn embedded<T: Object + 'static>(
+    new: impl Fn() -> T + Send + Sync + 'static,
+) -> Hosting {
+    let hosting = Hosting::new(&new().interface().class);
+    Hosting { classes: hosting.classes.clone().with(new), ..hosting }
+}
 
 /// Returns that version of a class. Its only source file contains the number.
 pub(crate) fn code(interface: &Interface, version: i64) -> Code {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::address::Address;
 use crate::call::{Origin, SessionId, SessionPassword};
@@ -50,6 +50,14 @@ pub struct PeerHello {
     pub fingerprint: Fingerprint,
     /// The purpose of the connection.
     pub purpose: Purpose,
+    /// The embedded classes in the program of the sender. Release 2.0 ends its hello before this
+    /// field, and ignores it.
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "empty_at_end")]
+    pub embedded: Vec<String>,
+}
+
+fn empty_at_end<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    Ok(Vec::deserialize(from).unwrap_or_default())
 }
 
 /// The purpose of a connection between replicas.

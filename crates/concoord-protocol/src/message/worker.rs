@@ -3,21 +3,25 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{CallId, ObjectName, Outcome};
+use crate::call::{CallId, ObjectName, Outcome, SessionId};
+use crate::classes::ClassChanges;
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
+use crate::operation::Operation;
 use crate::version::Version;
 
 /// A request of a replica to its worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToWorker {
-    /// Load these classes and create the default object, of the first class. [`FromWorker::Loaded`]
-    /// or [`FromWorker::NotLoaded`] follows.
+    /// Load these classes. [`FromWorker::Loaded`] or [`FromWorker::NotLoaded`] follows.
     Load {
         /// The names, as `module.Class`.
         classes: Vec<String>,
         /// The files to import them from; `None` to use those of this host.
         sources: Option<Sources>,
+        /// The default class of the cluster. If it is the first of `classes`, the worker starts with
+        /// an object of it.
+        default_class: String,
     },
     /// Run these calls of one log entry in order. [`FromWorker::Done`] follows.
     Apply {
@@ -55,7 +59,7 @@ pub enum ToWorker {
     /// [`FromWorker::Snapshot`] follows. The version is that of the cluster.
     Checkpoint(u64, Version),
     /// As [`ToWorker::Restore`], for a snapshot that other code has written: also call
-    /// `__concoord_migrate__` of each object.
+    /// `__concoord_migrate__` of each object. An empty snapshot has no objects.
     Migrate {
         /// The id of the upgrade. See [`Migration`](crate::code::Migration).
         id: UpgradeId,
@@ -67,47 +71,97 @@ pub enum ToWorker {
         version: Version,
     },
     /// As [`ToWorker::Snapshot`], for a worker with other code: each value of an object is written
-    /// with the name of its field. Since version 2.
-    Export(u64),
+    /// with the name of its field, and the classes are renamed and removed. Since version 2.
+    Export(u64, ClassChanges),
 }
 
-/// A call or another step for the worker.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A step or a read for the worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostedCall {
     /// The number that the replica has assigned. Numbers increase while the worker runs.
     pub number: u64,
+    /// What the worker must do.
+    pub step: HostedStep,
+}
+
+/// What a worker does with its objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostedStep {
+    /// Run a method. Create the object first if it does not exist.
+    Call(MethodCall),
+    /// Create the object with these arguments, unless it exists.
+    Create(MethodCall),
+    /// Delete the object. Its parked calls raise `ObjectRemovedError`.
+    Remove(ObjectName),
+    /// An upgrade has deleted the objects of this class. End their parked calls in the same way.
+    RemoveClass(String),
+    /// Release what this session holds, and end the wait of its parked calls.
+    EndSession(SessionId),
+    /// Cancel this call, which may be parked.
+    Cancel(CallId),
+    /// Only fire the timers that are due.
+    Wake,
+    /// Stands for a step that all replicas skip, since it crashed their workers.
+    Skipped,
+}
+
+/// The call of a client, as the worker gets it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MethodCall {
     /// The id of the call.
-    pub call: CallId,
+    pub id: CallId,
     /// See [`Call::thread`](crate::call::Call::thread).
     pub thread: u64,
-    /// The object. It is created by its first call.
+    /// The object, with the present name of its class.
     pub object: ObjectName,
-    /// The method, or one of those that no client can call: [`STEPS`], [`REMOVE`].
+    /// The method.
     pub method: String,
     /// The encoded arguments.
     pub arguments: Bytes,
 }
 
-/// Method of a [`HostedCall`]: the session of the call has ended. Release what it holds, and end
-/// the wait of its parked calls.
-pub const LOST: &str = "__concoordlost__";
+impl HostedStep {
+    /// Returns the call, if a client waits for this step.
+    #[must_use]
+    pub const fn call(&self) -> Option<&MethodCall> {
+        if let Self::Call(call) | Self::Create(call) = self { Some(call) } else { None }
+    }
 
-/// Method of a [`HostedCall`]: cancel the call, which may be parked.
-pub const CANCEL: &str = "__concoordcancel__";
+    /// Returns the object, if the step concerns a single one.
+    #[must_use]
+    pub fn object(&self) -> Option<&ObjectName> {
+        if let Self::Remove(object) = self { Some(object) } else { Some(&self.call()?.object) }
+    }
 
-/// Method that deletes the object. Its parked calls raise `ObjectRemovedError`. Clients may call it
-/// too, except for the default object.
-pub const REMOVE: &str = "__concoordremove__";
+    /// Returns the same as [`HostedStep::object`], to change it.
+    pub const fn object_mut(&mut self) -> Option<&mut ObjectName> {
+        match self {
+            Self::Call(MethodCall { object, .. })
+            | Self::Create(MethodCall { object, .. })
+            | Self::Remove(object) => Some(object),
+            Self::RemoveClass(_)
+            | Self::EndSession(_)
+            | Self::Cancel(_)
+            | Self::Wake
+            | Self::Skipped => None,
+        }
+    }
 
-/// Method of a [`HostedCall`]: fire the timers that are due.
-pub const WAKE: &str = "__concoordwake__";
-
-/// Method of a [`HostedCall`]: replaces a step that all replicas skip, since it crashed their
-/// workers.
-pub const SKIPPED: &str = "__concoordskipped__";
-
-/// The methods that only replicas may call.
-pub const STEPS: [&str; 4] = [LOST, CANCEL, WAKE, SKIPPED];
+    /// Returns an id and a name for the step. They seed its random numbers, and version 1 stores
+    /// them, so they never change.
+    #[must_use]
+    pub fn label(&self) -> (CallId, &str) {
+        let none = CallId::default();
+        match self {
+            Self::Call(call) | Self::Create(call) => (call.id, &call.method),
+            Self::Remove(_) | Self::RemoveClass(_) => (none, Operation::Remove.method()),
+            Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
+            Self::Cancel(call) => (*call, "__concoordcancel__"),
+            Self::Wake => (none, "__concoordwake__"),
+            Self::Skipped => (none, "__concoordskipped__"),
+        }
+    }
+}
 
 /// The progress of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,8 +14,6 @@ use crate::node::replica_handle::ReplicaHandle;
 /// The identity of one client connection, and the sessions that it may use.
 pub(crate) struct Authorizer {
     identity: Identity,
-    /// The class for calls that name no class.
-    default_class: String,
     replica: ReplicaHandle,
     /// The sessions that were opened on this connection, or resumed with their password.
     sessions: RefCell<Vec<SessionId>>,
@@ -40,8 +38,8 @@ pub(crate) enum Denial {
 }
 
 impl Authorizer {
-    pub(crate) fn new(identity: Identity, default_class: String, replica: ReplicaHandle) -> Self {
-        Self { identity, default_class, replica, sessions: RefCell::default() }
+    pub(crate) fn new(identity: Identity, replica: ReplicaHandle) -> Self {
+        Self { identity, replica, sessions: RefCell::default() }
     }
 
     pub(crate) const fn identity(&self) -> &Identity {
@@ -127,8 +125,11 @@ impl Authorizer {
         {
             return Err(Denial::LongName);
         }
-        let class = if object.class.is_empty() { &self.default_class } else { &object.class };
-        Ok(self.identity.check(right, class, &object.name, method)?)
+        // A right for any name of the class counts. A denial shows the present one.
+        let check = |class: &str| self.identity.check(right, class, &object.name, method);
+        Ok(self.replica.with_names(&object.class, |names| {
+            names.map(check).reduce(|first, other| other.or(first)).expect("a class has a name")
+        })?)
     }
 }
 

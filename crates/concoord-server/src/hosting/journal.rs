@@ -39,8 +39,8 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::message::{FromWorker, StepProgress, ToWorker};
-use concoord_protocol::version::Version;
 use tokio::sync::oneshot;
 
 pub(crate) use self::crash_record::CrashRecord;
@@ -97,8 +97,8 @@ pub(crate) struct Journal {
     wake_at: Option<u64>,
     /// The number of the last export. `export_tx` delivers its result.
     last_export: u64,
-    /// The cluster version of that export.
-    export_version: Version,
+    /// The changes of the classes in that export; `None` in version 1, which exports a snapshot.
+    export_changes: Option<ClassChanges>,
     export_tx: Option<oneshot::Sender<Result<Bytes, String>>>,
     progress: Progress,
 }
@@ -183,20 +183,22 @@ impl Journal {
 
     /// Requests the state after all calls so far, for a migration. It needs no checkpoint, even if
     /// it contains sets. The caller must add no calls until the upgrade has ended.
-    pub(crate) fn export(&mut self, version: Version) -> oneshot::Receiver<Result<Bytes, String>> {
+    pub(crate) fn export(
+        &mut self,
+        changes: Option<ClassChanges>,
+    ) -> oneshot::Receiver<Result<Bytes, String>> {
         let (export_tx, export_rx) = oneshot::channel();
         self.export_tx = Some(export_tx);
-        self.export_version = version;
+        self.export_changes = changes;
         self.request_export();
         export_rx
     }
 
     fn request_export(&mut self) {
         self.last_export += 1;
-        self.requests.push(if self.export_version >= Version::V2 {
-            ToWorker::Export(self.last_export)
-        } else {
-            ToWorker::Snapshot(self.last_export)
+        self.requests.push(match &self.export_changes {
+            Some(changes) => ToWorker::Export(self.last_export, changes.clone()),
+            None => ToWorker::Snapshot(self.last_export),
         });
     }
 

@@ -6,11 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::builtin;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Hosting;
 use concoord_protocol::code::Code;
-use concoord_protocol::interface::Interface;
 use concoord_protocol::version::Version;
 
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
@@ -20,8 +18,6 @@ use crate::node::inbox::Inbox;
 /// Why a cluster can't start from a backup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error("the backup is of {0}, not of {1}: name the same classes with -o, or omit -o")]
-    OtherClasses(String, String),
     #[error(transparent)]
     Invalid(#[from] concoord_core::error::RestoreError),
     #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
@@ -42,16 +38,11 @@ pub(crate) async fn load(
     has_cluster: bool,
     inbox: &Inbox,
 ) -> Result<(Hosting, Option<Worker>), LoadError> {
-    let hosting = match builtin::built_in(&object.class) {
-        Some(built_in) if !object.witness => Hosting::native(built_in),
-        _ => {
-            Hosting::without_code(Interface { class: object.class.clone(), ..Interface::default() })
-        }
-    };
+    let hosting = Hosting { classes: object.classes.clone(), ..Hosting::new(&object.class) };
     if object.witness || object.worker.classes.is_empty() {
         return Ok((hosting, None));
     }
-    match Worker::from_local_files(object.worker.clone(), inbox.clone()).await {
+    match Worker::from_local_files(object.worker.clone(), &object.class, inbox.clone()).await {
         Ok(worker) => Ok((Hosting { code: Arc::clone(worker.code()), ..hosting }, Some(worker))),
         Err(error) if has_cluster => {
             tracing::warn!("this replica runs the cluster's code, and ignores its own: {error}");
@@ -66,16 +57,20 @@ pub(crate) async fn load(
 /// # Errors
 /// If they can't be loaded.
 pub async fn inspect(spec: WorkerSpec) -> Result<Arc<Code>, LoadError> {
-    Ok(Arc::clone(Worker::from_local_files(spec, Inbox::default()).await?.code()))
+    Ok(Arc::clone(Worker::from_local_files(spec, "", Inbox::default()).await?.code()))
 }
 
 /// Tells the operator how to switch, if the cluster runs other code than the local one.
 pub(crate) fn report_difference(local: &Code, cluster: &Code) {
-    let Some(Interface { class, .. }) = local.interfaces.first() else { return };
-    let hosted = cluster.classes();
-    if let Some(unknown) = local.classes().iter().find(|class| !hosted.contains(class)) {
-        tracing::warn!("-o {unknown} has no effect: classes can't be added to an existing cluster");
-    } else if local.fingerprint != cluster.fingerprint {
+    let Some(class) = local.classes().into_iter().next() else { return };
+    let mut unknown = local.classes();
+    unknown.retain(|class| !cluster.has(class));
+    if !unknown.is_empty() {
+        let (named, words) = (unknown.join(" and -o "), unknown.join(" "));
+        tracing::warn!(
+            "-o {named} has no effect, since the cluster lacks that class: `concoord upgrade {words}` adds it"
+        );
+    } else if local.classes() == cluster.classes() && local.fingerprint != cluster.fingerprint {
         let names = Vec::from_iter(local.fingerprint.differing(&cluster.fingerprint)).join(", ");
         tracing::warn!(
             "the code on this host differs from the cluster's ({names}). This replica runs the \
@@ -84,36 +79,43 @@ pub(crate) fn report_difference(local: &Code, cluster: &Code) {
     }
 }
 
-/// Returns the snapshot of a backup. If `-o` names hosted classes whose code differs from that in
-/// the backup, migrates the objects first.
+/// Makes the replica load the classes of its backup beside those of `-o`, if that names any hosted
+/// ones. They come first, since a state of version 1 depends on which one is.
+pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result<(), BackupError> {
+    object.class.clone_from(&backup.metadata.class);
+    let named = &mut object.worker.classes;
+    if !named.is_empty() {
+        let saved = backup.snapshot.summary()?.code;
+        named.retain(|class| !saved.has(class));
+        named.splice(..0, saved.classes());
+    }
+    Ok(())
+}
+
+/// Returns the snapshot of a backup. If `-o` names hosted classes, and adds some or has other code
+/// than the backup, migrates the objects first.
 pub(crate) async fn migrate_backup(
-    Backup { metadata, mut snapshot, fields }: Backup,
+    Backup { mut snapshot, fields, .. }: Backup,
     object: &ObjectSpec,
     local: &Arc<Code>,
 ) -> Result<Snapshot, BackupError> {
-    if metadata.class != object.class {
-        return Err(BackupError::OtherClasses(metadata.class, object.class.clone()));
-    }
     let saved = snapshot.summary()?.code;
-    if local.interfaces.is_empty() {
-        return Ok(snapshot);
-    }
-    if local.classes() != saved.classes() {
-        let [saved, local] = [&saved, local]
-            .map(|code| format!("the Python classes ({})", code.classes().join(", ")));
-        return Err(BackupError::OtherClasses(saved, local));
-    }
-    if local.fingerprint != saved.fingerprint {
+    if !local.is_empty()
+        && (local.fingerprint != saved.fingerprint || local.classes() != saved.classes())
+    {
         tracing::info!("migrating the backup to the code on this host");
-        let migration = snapshot.replace_code(Arc::clone(local))?;
+        let migration = snapshot.replace_code(&object.class, Arc::clone(local))?;
         let mut state = snapshot.object.take().unwrap_or_default();
-        if fields == FieldMatching::ByName {
+        if fields == FieldMatching::ByName && !saved.is_empty() {
             state = by_field_names(state, &saved, local, object).await?;
         }
         let state = std::future::ready(Ok(state));
         let version = Version::default();
-        snapshot.object =
-            Some(MigratedProcess::run(&object.worker, &migration, version, state).await?.state);
+        snapshot.object = Some(
+            MigratedProcess::run(&object.worker, &object.class, &migration, version, state)
+                .await?
+                .state,
+        );
     }
     Ok(snapshot)
 }
@@ -125,7 +127,7 @@ async fn by_field_names(
     local: &Code,
     object: &ObjectSpec,
 ) -> Result<Bytes, BackupError> {
-    match export_saved_state(&object.worker, saved, state.clone()).await {
+    match export_saved_state(&object.worker, saved, &object.class, state.clone()).await {
         Ok(state) => Ok(state),
         // The same source files define the same fields.
         Err(error) if saved.sources == local.sources => {

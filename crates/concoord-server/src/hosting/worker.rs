@@ -24,7 +24,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub use self::process::LoadError;
 use self::process::{Process, describe, next, with_output};
@@ -58,12 +58,14 @@ impl MigratedProcess {
     /// Starts a process with the new code, and migrates the state that `old_state` returns.
     pub(crate) async fn run(
         spec: &WorkerSpec,
+        default_class: &str,
         migration: &Migration,
         version: Version,
         old_state: impl Future<Output = Result<Bytes, LoadError>>,
     ) -> Result<Self, LoadError> {
         let code = Arc::clone(&migration.code);
-        let (mut process, old_state) = tokio::try_join!(Process::start(spec, &code), old_state)?;
+        let (mut process, old_state) =
+            tokio::try_join!(Process::start(spec, &code, default_class), old_state)?;
         let state = process.migrate(migration, version, old_state).await?;
         Ok(Self { process, code, state })
     }
@@ -74,9 +76,10 @@ impl MigratedProcess {
 pub(crate) async fn export_saved_state(
     spec: &WorkerSpec,
     code: &Code,
+    default_class: &str,
     state: Bytes,
 ) -> Result<Bytes, LoadError> {
-    Process::export_with_any_packages(spec, code, state).await
+    Process::export_with_any_packages(spec, code, default_class, state).await
 }
 
 /// The worker. Its process is replaced when it ends.
@@ -88,6 +91,7 @@ pub(crate) struct Worker {
 struct Host {
     spec: WorkerSpec,
     code: Arc<Code>,
+    default_class: String,
     journal: RefCell<Journal>,
     /// Notified when the journal has changed.
     changed: Notify,
@@ -99,23 +103,34 @@ impl Worker {
     /// answers go to the inbox.
     pub(crate) async fn from_local_files(
         spec: WorkerSpec,
+        default_class: &str,
         inbox: Inbox,
     ) -> Result<Self, LoadError> {
-        let (process, code) = Process::start_from_files(&spec).await?;
-        let host = Host::new(spec, Arc::new(code), inbox);
+        let (process, code) = Process::start_from_files(&spec, default_class).await?;
+        let host = Host::new(spec, Arc::new(code), default_class, inbox);
         Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
     }
 
     /// Starts a worker with the cluster's code. [`Event::Restored`] follows.
-    pub(crate) fn from_code(spec: WorkerSpec, code: Arc<Code>, inbox: Inbox) -> Self {
-        let host = Host::new(spec, code, inbox);
+    pub(crate) fn from_code(
+        spec: WorkerSpec,
+        code: Arc<Code>,
+        default_class: &str,
+        inbox: Inbox,
+    ) -> Self {
+        let host = Host::new(spec, code, default_class, inbox);
         Self { _supervisor: Task::spawn(start_and_supervise(Rc::clone(&host))), host }
     }
 
     /// Continues with the process that has migrated the objects.
-    pub(crate) fn adopt(spec: WorkerSpec, migrated: MigratedProcess, inbox: Inbox) -> Self {
+    pub(crate) fn adopt(
+        spec: WorkerSpec,
+        migrated: MigratedProcess,
+        default_class: &str,
+        inbox: Inbox,
+    ) -> Self {
         let MigratedProcess { process, code, state } = migrated;
-        let host = Host::new(spec, code, inbox);
+        let host = Host::new(spec, code, default_class, inbox);
         host.journal.borrow_mut().start_from(state);
         Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
     }
@@ -129,21 +144,20 @@ impl Worker {
         &self.host.code
     }
 
-    /// Migrates a copy of the objects. The worker must get no calls meanwhile.
-    pub(crate) async fn migrate(
+    pub(crate) fn default_class(&self) -> &str {
+        &self.host.default_class
+    }
+
+    /// Returns a copy of the objects for a migration. The worker must get no calls meanwhile.
+    pub(crate) async fn export(
         &self,
         migration: &Migration,
         version: Version,
-    ) -> Result<MigratedProcess, LoadError> {
-        let export = self.host.journal.borrow_mut().export(version);
+    ) -> Result<Bytes, LoadError> {
+        let changes = (version >= Version::V2).then(|| migration.changes.clone());
+        let export = self.host.journal.borrow_mut().export(changes);
         self.host.changed.notify_one();
-        let state =
-            async { export.await.expect("one migration runs at a time").map_err(LoadError) };
-        // The leader aborts a pending upgrade in time, but not one that it has already committed.
-        let limit = migration.timeout.saturating_add(self.host.spec.load_timeout);
-        let migrated =
-            timeout(limit, MigratedProcess::run(&self.host.spec, migration, version, state)).await;
-        migrated.map_err(|_| LoadError(format!("the migration did not end within {limit:?}")))?
+        export.await.expect("one migration runs at a time").map_err(LoadError)
     }
 
     /// Returns the reads that this worker has not answered.
@@ -161,7 +175,7 @@ impl Worker {
 }
 
 async fn start_and_supervise(host: Rc<Host>) {
-    match Process::start(&host.spec, &host.code).await {
+    match Process::start(&host.spec, &host.code, &host.default_class).await {
         Ok(process) => {
             if !host.journal.borrow().is_restoring() {
                 host.inbox.post(Event::Restored(Ok(())));
@@ -190,9 +204,16 @@ async fn supervise(host: Rc<Host>, mut process: Process) {
 }
 
 impl Host {
-    fn new(spec: WorkerSpec, code: Arc<Code>, inbox: Inbox) -> Rc<Self> {
+    fn new(spec: WorkerSpec, code: Arc<Code>, default_class: &str, inbox: Inbox) -> Rc<Self> {
         let journal = RefCell::new(Journal::new(spec.apply_timeout, spec.load_timeout));
-        Rc::new(Self { spec, code, journal, changed: Notify::new(), inbox })
+        Rc::new(Self {
+            spec,
+            code,
+            default_class: default_class.into(),
+            journal,
+            changed: Notify::new(),
+            inbox,
+        })
     }
 
     fn deliver(&self, event: Option<Event>) {
@@ -335,7 +356,7 @@ impl Host {
             while self.journal.borrow().has_failed() {
                 self.changed.notified().await;
             }
-            match Process::start(&self.spec, &self.code).await {
+            match Process::start(&self.spec, &self.code, &self.default_class).await {
                 Ok(process) => {
                     self.deliver(has_failed.then_some(Event::WorkerAvailable(Ok(()))));
                     return process;

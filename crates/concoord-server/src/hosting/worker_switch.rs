@@ -13,13 +13,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::hosting::journal::CrashRecord;
-use crate::hosting::worker::{MigratedProcess, Worker};
+use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
 use crate::task::Task;
@@ -51,7 +52,14 @@ struct NextWorker {
 #[derive(Default)]
 struct MigrationProgress {
     is_committed: Cell<bool>,
-    result: Cell<Option<MigratedProcess>>,
+    result: Cell<Option<Successor>>,
+}
+
+/// What replaces the worker at a commit.
+enum Successor {
+    Process(Box<MigratedProcess>),
+    /// The new code is empty.
+    NoWorker,
 }
 
 impl WorkerSwitch {
@@ -68,7 +76,7 @@ impl WorkerSwitch {
     /// Performs a request of the core. The answer is delivered as an event.
     pub(crate) fn request(&mut self, action: WorkerAction) {
         match action {
-            WorkerAction::Code(CodeAction::Load(_)) | WorkerAction::Restore(_) => {
+            WorkerAction::Code(CodeAction::Load(..)) | WorkerAction::Restore(_) => {
                 self.cancel_migration();
                 // Only reads are left in the queue. They must see the restored state, so this
                 // request goes first.
@@ -94,11 +102,15 @@ impl WorkerSwitch {
     pub(crate) fn advance(&mut self) {
         while let Some(action) = self.waiting.pop_front() {
             let WorkerAction::Code(code_action) = &action else {
-                self.current().request(action);
+                // Only reads can be left for a worker that has gone, and their clients have been
+                // disconnected.
+                if let Some(worker) = &self.current {
+                    worker.request(action);
+                }
                 continue;
             };
             match code_action {
-                CodeAction::Load(code) => self.load(Arc::clone(code)),
+                CodeAction::Load(code, default_class) => self.load(Arc::clone(code), default_class),
                 CodeAction::Prepare(migration, version) => {
                     self.prepare(migration.clone(), *version);
                 }
@@ -112,8 +124,8 @@ impl WorkerSwitch {
         }
     }
 
-    fn current(&self) -> &Rc<Worker> {
-        self.current.as_ref().expect("only a replica with code has requests for a worker")
+    fn default_class(&self) -> String {
+        self.current.as_ref().map(|worker| worker.default_class().into()).unwrap_or_default()
     }
 
     /// Whether the call with that number is still in the queue, so that no worker has it yet.
@@ -124,14 +136,20 @@ impl WorkerSwitch {
         })
     }
 
-    fn load(&mut self, code: Arc<Code>) {
-        self.replace(Worker::from_code(self.spec.clone(), code, self.inbox.clone()));
+    fn load(&mut self, code: Arc<Code>, default_class: &str) {
+        if code.is_empty() {
+            self.inbox.post(Event::Restored(Ok(())));
+            return self.replace(None);
+        }
+        let (spec, inbox) = (self.spec.clone(), self.inbox.clone());
+        self.replace(Some(Worker::from_code(spec, code, default_class, inbox)));
     }
 
     fn prepare(&mut self, migration: Migration, version: Version) {
         let progress = Rc::<MigrationProgress>::default();
-        let worker = Rc::clone(self.current());
-        let task = migrate(worker, migration, version, Rc::clone(&progress), self.inbox.clone());
+        let attempt =
+            Attempt { spec: self.spec.clone(), worker: self.current.clone(), migration, version };
+        let task = migrate(attempt, Rc::clone(&progress), self.inbox.clone());
         self.next = Some(NextWorker { progress, _migration: Task::spawn(task) });
     }
 
@@ -139,9 +157,17 @@ impl WorkerSwitch {
     fn try_commit(&mut self) -> bool {
         let progress = &self.next.as_ref().expect("the core prepares before it commits").progress;
         progress.is_committed.set(true);
-        let Some(migrated) = progress.result.take() else { return false };
+        let Some(successor) = progress.result.take() else { return false };
         self.next = None;
-        self.replace(Worker::adopt(self.spec.clone(), migrated, self.inbox.clone()));
+        self.replace(match successor {
+            Successor::Process(migrated) => Some(Worker::adopt(
+                self.spec.clone(),
+                *migrated,
+                &self.default_class(),
+                self.inbox.clone(),
+            )),
+            Successor::NoWorker => None,
+        });
         true
     }
 
@@ -156,32 +182,60 @@ impl WorkerSwitch {
         });
         self.waiting.retain(|action| matches!(action, WorkerAction::Read { .. }));
         if let Some(code) = committed {
-            self.load(code);
+            self.load(code, &self.default_class());
         }
     }
 
-    fn replace(&mut self, worker: Worker) {
-        worker.set_crash_record(&self.crash_record);
-        // The core does not repeat reads, so the new worker takes over the unanswered ones.
-        for read in self.current.iter().flat_map(|old| old.reads()) {
-            worker.request(read);
+    fn replace(&mut self, worker: Option<Worker>) {
+        if let Some(worker) = &worker {
+            worker.set_crash_record(&self.crash_record);
+            // The core does not repeat reads, so the new worker takes over the unanswered ones.
+            for read in self.current.iter().flat_map(|old| old.reads()) {
+                worker.request(read);
+            }
         }
-        self.current = Some(Rc::new(worker));
+        self.current = worker.map(Rc::new);
         // Problems of the old worker no longer matter.
         self.inbox.post(Event::WorkerAvailable(Ok(())));
     }
 }
 
-/// Repeats the migration until it succeeds, and reports each result.
-async fn migrate(
-    worker: Rc<Worker>,
+/// An attempt to migrate the objects of a worker, or to start the first one.
+struct Attempt {
+    spec: WorkerSpec,
+    worker: Option<Rc<Worker>>,
     migration: Migration,
     version: Version,
-    progress: Rc<MigrationProgress>,
-    inbox: Inbox,
-) {
+}
+
+impl Attempt {
+    async fn run(&self) -> Result<Successor, LoadError> {
+        let Self { spec, worker, migration, version } = self;
+        let default_class = worker.as_ref().map_or("", |worker| worker.default_class());
+        let state = async {
+            let Some(worker) = worker else { return Ok(Bytes::new()) };
+            worker.export(migration, *version).await
+        };
+        let successor = async {
+            if migration.code.is_empty() {
+                // Nobody needs the state, but it shows that the worker has finished its steps.
+                return state.await.map(|_| Successor::NoWorker);
+            }
+            let migrated = MigratedProcess::run(spec, default_class, migration, *version, state);
+            Ok(Successor::Process(Box::new(migrated.await?)))
+        };
+        // The leader aborts a pending upgrade in time, but not one that it has already committed.
+        let limit = migration.timeout.saturating_add(spec.load_timeout);
+        let successor = timeout(limit, successor).await;
+        successor.map_err(|_| LoadError(format!("the migration did not end within {limit:?}")))?
+    }
+}
+
+/// Repeats the migration until it succeeds, and reports each result.
+async fn migrate(attempt: Attempt, progress: Rc<MigrationProgress>, inbox: Inbox) {
+    let migration = &attempt.migration;
     loop {
-        let reason = match worker.migrate(&migration, version).await {
+        let reason = match attempt.run().await {
             Ok(migrated) => {
                 progress.result.set(Some(migrated));
                 return inbox.post(Event::Prepared(migration.id, Ok(())));

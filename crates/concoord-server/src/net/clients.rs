@@ -188,10 +188,10 @@ impl Clients {
         }
         // The replica may not be ready, or may not host the class.
         let welcome = self.replica.answer_client_hello(hello);
-        let Welcome::Client { cluster, class, .. } = &welcome else { return (welcome, None) };
+        let Welcome::Client { cluster, .. } = &welcome else { return (welcome, None) };
         // Check the password. Skip a session of another cluster: the client sees the cluster id in
         // the welcome, and disconnects.
-        let authorizer = Authorizer::new(identity.clone(), class.clone(), self.replica.clone());
+        let authorizer = Authorizer::new(identity.clone(), self.replica.clone());
         if let Some((_, session)) = hello.session.filter(|(theirs, _)| theirs == cluster)
             && let Err(denial) = authorizer.resume_session(session, hello.password)
         {

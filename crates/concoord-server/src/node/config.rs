@@ -9,6 +9,7 @@ use concoord::Bootstrap;
 use concoord::transport::MemoryListener;
 use concoord_auth::Credentials;
 use concoord_core::builtin;
+use concoord_core::classes::Classes;
 use concoord_core::format::durable::Snapshot;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits;
@@ -86,8 +87,10 @@ pub struct ReplicaConfig {
 /// need not be configured.
 #[derive(Clone, Debug)]
 pub struct ObjectSpec {
-    /// The class of the first object.
+    /// The default class of a new cluster. A backup, a data folder or a cluster has its own.
     pub class: String,
+    /// The classes whose objects live in this process.
+    pub classes: Classes,
     /// The worker, which hosts the classes that are not built-in. It runs only if there are any.
     pub worker: WorkerSpec,
     /// Whether the replica is a witness, which has no objects.
@@ -105,7 +108,7 @@ impl ObjectSpec {
         let class = classes.first().expect("a cluster needs a first object").clone();
         let hosted: Vec<String> =
             classes.iter().filter(|class| builtin::built_in(class).is_none()).cloned().collect();
-        Self { class, worker: worker(hosted), witness: false }
+        Self { class, classes: builtin::classes(), worker: worker(hosted), witness: false }
     }
 }
 

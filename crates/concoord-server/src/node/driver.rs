@@ -83,6 +83,12 @@ pub async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     config.check()?;
+    if let Some(backup) = &config.restore {
+        let added = local_code::add_classes_of(backup, &mut config.object);
+        added.map_err(|error| RunError::Stopped(error.to_string()))?;
+    } else if let Some(class) = config.data_dir.as_deref().and_then(stored_class) {
+        config.object.class = class;
+    }
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
@@ -246,7 +252,8 @@ impl Driver {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
         }
-        let has_class = hosting.object.is_some() || !local_code.interfaces.is_empty();
+        let has_class =
+            hosting.classes.get(&hosting.default_class).is_some() || !local_code.is_empty();
         if !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt) {
             // A founder can only join if it has no class, or if it has belonged to a cluster.
             bootstrap.extend_from_slice(&config.founders);

@@ -121,6 +121,7 @@ impl NodeConfig {
         };
         let object = ObjectSpec {
             class: self.default_class.unwrap_or_else(|| builtin::counter::CLASS.into()),
+            classes: self.classes,
             worker: WorkerSpec::python(&[self.python], Vec::new()),
             witness: false,
         };

@@ -54,6 +54,15 @@ impl ReplicaHandle {
         self.replica.borrow().interface_of(class).and_then(read)
     }
 
+    /// Calls `read` with the present name of a class, followed by its former ones.
+    pub(crate) fn with_names<T>(
+        &self,
+        class: &str,
+        read: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
+    ) -> T {
+        read(&mut self.replica.borrow().names_of(class))
+    }
+
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
         self.replica.borrow().queue_lengths()
     }

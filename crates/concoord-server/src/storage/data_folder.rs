@@ -204,25 +204,14 @@ impl DataFolder {
 
     /// Checks that the replica may continue with the files of that identity.
     fn check_owner(&self, identity: &Identity, owner: &FolderOwner) -> Result<(), StorageError> {
-        let FolderOwner { class, witness } = &identity.owner;
-        let text = if *class != owner.class && (identity.used || !identity.rejoin.is_empty()) {
-            format!(
-                " contains a {class}, not a {}: start the replica with -o {class}, or name another \
-                 folder with --data-dir",
-                owner.class
-            )
-        } else if !identity.used {
-            // There is no state yet that depends on the class or the role.
+        if !identity.used || identity.owner.witness == owner.witness {
             return Ok(());
-        } else if *witness != owner.witness {
-            let with = if *witness { "with" } else { "without" };
-            format!(
-                " belongs to a replica that was started {with} --witness: start it the same way, \
-                 or name another folder with --data-dir"
-            )
-        } else {
-            return Ok(());
-        };
+        }
+        let with = if identity.owner.witness { "with" } else { "without" };
+        let text = format!(
+            " belongs to a replica that was started {with} --witness: start it the same way, or name \
+             another folder with --data-dir"
+        );
         Err(StorageError::new(&self.path, text))
     }
 

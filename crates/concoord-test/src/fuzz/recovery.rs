@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::builtin::counter::Counter;
+use concoord_core::builtin::counter;
 use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
@@ -50,7 +50,7 @@ pub fn run(bytes: &[u8]) {
 }
 
 pub(crate) fn hosting() -> Hosting {
-    Hosting::native(Box::new(Counter::default()))
+    Hosting::new(counter::CLASS)
 }
 
 pub(crate) fn member(id: u64, durable: bool) -> Member {

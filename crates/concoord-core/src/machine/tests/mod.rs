@@ -1,5 +1,6 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
+mod class_changes;
 mod keyed_calls;
 mod large_results;
 mod lost_steps;
@@ -7,7 +8,7 @@ mod spellings;
 
 use std::time::Duration;
 
-use concoord_protocol::call::{Guard, Origin};
+use concoord_protocol::call::{ConnectionId, Guard, ObjectName, Origin};
 use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::Method;
@@ -15,11 +16,9 @@ use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::limits::OBJECTS_MAX;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
-use concoord_protocol::view::{Cause, ClusterId, ForkPoint, Member};
+use concoord_protocol::view::{Cause, ClusterId, Member, ReplicaId};
 
 use super::*;
-use crate::builtin;
-use crate::builtin::counter::Counter;
 
 /// A machine, and the effects of the last entry. After each entry it is compared with a copy that
 /// starts from a snapshot.
@@ -37,7 +36,7 @@ const LOCK: &str = builtin::lock::CLASS;
 fn machine() -> Machine {
     let member = Member::new(ReplicaId(1), ([127, 0, 0, 1], 14000).into());
     let view = View::first(ClusterId(1), member, ForkPoint::default());
-    Machine::new(Hosting::native(Box::new(Counter::default())), view)
+    Machine::new(Hosting::new(builtin::counter::CLASS), view)
 }
 
 /// Creates a machine whose objects are in a worker.
@@ -54,7 +53,9 @@ fn hosting() -> Machine {
         ],
         ..Interface::default()
     };
-    Machine::new(Hosting::worker(vec![class("a.First"), class("a.Second")]), view)
+    let code =
+        Arc::new(Code { interfaces: vec![class("a.First"), class("a.Second")], ..Code::default() });
+    Machine::new(Hosting { code, ..Hosting::new("a.First") }, view)
 }
 
 impl Harness {
@@ -80,7 +81,7 @@ impl Harness {
         let times = Times { time_ms: self.time, clock_ms: self.time };
         self.machine.set_times(times);
         self.machine.begin((self.index, self.term), &mut emit);
-        self.machine.apply(self.index, command, &mut emit);
+        self.machine.apply(self.index, command, &mut emit).unwrap();
         self.check_snapshot();
     }
 
@@ -93,7 +94,7 @@ impl Harness {
         assert_eq!(other.capture().encode(), state);
         // The digest is 0 while the worker has unfinished calls.
         let digest = self.machine.digest();
-        assert!(digest == other.digest() || digest == 0 && !self.machine.hosted.is_empty());
+        assert!(digest == other.digest() || digest == 0 && self.machine.steps.count() > 0);
     }
 
     /// Returns the calls that the last entry has sent to the worker.
@@ -380,7 +381,7 @@ fn failed_creation_leaves_no_object() {
     let mut create = |sequence, count: i64| {
         let count = vec![Value::Int(count)];
         harness.call_with(1, sequence, &semaphore, "__concoordcreate__", count);
-        (harness.replies().remove(0).2, harness.machine.find(&semaphore).is_some())
+        (harness.replies().remove(0).2, harness.machine.state.find(&semaphore).is_some())
     };
     let (refused, is_there) = create(1, -1);
     assert!(matches!(refused, Outcome::Raised(_)) && !is_there, "{refused:?}");
@@ -442,25 +443,24 @@ fn watch_on_a_class_without_changes_is_refused() {
     let mut harness = Harness::new();
     harness.call(1, 1, &lock("a"), "__concoordwatch__");
     let words = "Lock sends no changes, so it can't be watched";
-    let error =
-        builtin_steps::raised(concoord_protocol::value::Exception::builtin("TypeError", words));
+    let error = applying::raised(concoord_protocol::value::Exception::builtin("TypeError", words));
     assert_eq!(harness.replies(), [(1, 1, error)]);
-    assert_eq!(harness.machine.find(&lock("a")), None);
+    assert_eq!(harness.machine.state.find(&lock("a")), None);
 }
 
 #[test]
 fn watched_object_can_be_created_later() {
     let mut harness = Harness::new();
     // Only this version accepts the watch of a semaphore.
-    harness.machine.state.view.version = concoord_protocol::version::Version::V1;
+    harness.machine.state.view.version = Version::V1;
     let semaphore = ObjectName { class: builtin::semaphore::CLASS.into(), name: "a".into() };
     harness.call(1, 1, &semaphore, "__concoordwatch__");
-    let watched = harness.machine.find(&semaphore);
+    let watched = harness.machine.state.find(&semaphore);
     for (sequence, count) in [(1, -1), (2, 3)] {
         let count = vec![Value::Int(count)];
         harness.call_with(2, sequence, &semaphore, "__concoordcreate__", count);
         let raised = matches!(harness.replies()[0].2, Outcome::Raised(_));
-        assert_eq!((raised, harness.machine.find(&semaphore)), (sequence == 1, watched));
+        assert_eq!((raised, harness.machine.state.find(&semaphore)), (sequence == 1, watched));
     }
     harness.call(2, 3, &semaphore, "getvalue");
     assert_eq!(harness.replies()[0].2, returned(Value::Int(3)));
@@ -489,7 +489,7 @@ fn reading_a_new_object_does_not_create_it() {
     let (session, method, object) = (SessionId(1), "locked".into(), lock("never"));
     let call = Call { session, method, object, ..Call::default() };
     assert_eq!(harness.machine.read(&call), Some(returned(Value::Bool(false))));
-    assert_eq!(harness.machine.find(&lock("never")), None);
+    assert_eq!(harness.machine.state.find(&lock("never")), None);
 }
 
 #[test]
@@ -516,7 +516,7 @@ fn cancelled_call_that_its_object_has_lost_ends_once() {
         let call = CallId { session: SessionId(1), sequence };
         harness.apply(Command::Cancel(call));
         let asked = harness.hosted().remove(0);
-        assert_eq!((asked.method.as_str(), asked.call), (CANCEL, call));
+        assert_eq!(asked.step, HostedStep::Cancel(call));
         let mut replies = Vec::new();
         if knows {
             replies.extend(harness.done(StepProgress::Woken(
@@ -564,21 +564,22 @@ fn call_that_ended_before_its_cancellation_keeps_its_reply() {
 fn worker_gets_one_name_for_each_object() {
     let mut harness = Harness::of(hosting);
     let object = |class: &str, name: &str| ObjectName { class: class.into(), name: name.into() };
-    for (sequence, (name, normalized)) in (1..).zip([
-        (object("a.First", ""), object("", "")),
-        (object("a.First", "x"), object("", "x")),
-        (object("", "x"), object("", "x")),
+    for (sequence, (name, resolved)) in (1..).zip([
+        (object("a.First", ""), object("a.First", "")),
+        (object("a.First", "x"), object("a.First", "x")),
+        (object("", "x"), object("a.First", "x")),
         (object("a.Second", "x"), object("a.Second", "x")),
     ]) {
         harness.call(1, sequence, &name, "work");
-        assert_eq!(harness.hosted()[0].object, normalized);
+        assert_eq!(harness.hosted()[0].step.object(), Some(&resolved));
     }
 }
 
 #[test]
 fn client_can_not_call_internal_methods_of_the_worker() {
     let mut harness = Harness::of(hosting);
-    for (sequence, method) in (1..).zip(STEPS) {
+    for (sequence, method) in (1..).zip([HostedStep::Wake.label().1, HostedStep::Skipped.label().1])
+    {
         harness.call(1, sequence, &ObjectName::default(), method);
         assert!(harness.hosted().is_empty());
         assert!(matches!(harness.replies()[0].2, Outcome::Refused(Refusal::NoSuchMethod { .. })));
@@ -614,7 +615,9 @@ fn logged_call_that_only_reads_is_no_change() {
 fn names_can_be_used_without_limit_if_their_objects_are_deleted() {
     let mut machine = machine();
     let mut replies = Vec::new();
-    machine.apply(1, Command::Open(ReplicaId(1), ConnectionId(1), Origin::default()), &mut |_| {});
+    machine
+        .apply(1, Command::Open(ReplicaId(1), ConnectionId(1), Origin::default()), &mut |_| {})
+        .unwrap();
     let mut last = 0;
     for order in 0..=OBJECTS_MAX as u64 {
         for (sequence, method) in [(2 * order + 1, "acquire"), (2 * order + 2, "release")] {
@@ -622,7 +625,9 @@ fn names_can_be_used_without_limit_if_their_objects_are_deleted() {
             let (session, acked) = (SessionId(1), sequence);
             let call =
                 Call { session, sequence, acked, method: method.into(), object, ..Call::default() };
-            machine.apply(2 + order, Command::Call(call), &mut |effect| replies.push(effect));
+            machine
+                .apply(2 + order, Command::Call(call), &mut |effect| replies.push(effect))
+                .unwrap();
         }
         let Effect::Replied(_, outcome) = &replies[0] else { panic!("no reply") };
         assert!(token(outcome) > last, "tokens increase across names");
@@ -635,8 +640,8 @@ fn names_can_be_used_without_limit_if_their_objects_are_deleted() {
 fn unused_object_is_deleted() {
     let mut harness = Harness::new();
     // Only this version accepts the watch of a lock.
-    harness.machine.state.view.version = concoord_protocol::version::Version::V1;
-    let is_there = |harness: &Harness| harness.machine.find(&lock("a")).is_some();
+    harness.machine.state.view.version = Version::V1;
+    let is_there = |harness: &Harness| harness.machine.state.find(&lock("a")).is_some();
     harness.call(1, 1, &lock("a"), "acquire");
     harness.call(2, 1, &lock("a"), "acquire");
     harness.call(3, 1, &lock("a"), "__concoordwatch__");
@@ -685,7 +690,7 @@ fn object_that_was_created_with_arguments_stays() {
         harness.call(1, sequence, &semaphore(name), "acquire");
         harness.call(1, sequence + 1, &semaphore(name), "release");
     }
-    let is_there = |harness: &Harness, name| harness.machine.find(&semaphore(name)).is_some();
+    let is_there = |harness: &Harness, name| harness.machine.state.find(&semaphore(name)).is_some();
     assert_eq!((is_there(&harness, "a"), is_there(&harness, "b")), (true, false));
     harness.call(1, 7, &semaphore("a"), "__concoordinit__");
     assert!(!is_there(&harness, "a"), "it was made anew without any");
@@ -751,14 +756,14 @@ fn upgrade_is_aborted_when_too_many_calls_wait_and_none_is_lost() {
     harness.begin_upgrade();
     let calls = 32;
     for sequence in 1..=calls {
-        assert!(harness.machine.pending_upgrade().is_some() && harness.machine.hosted.is_empty());
+        assert!(harness.machine.pending_upgrade().is_some() && harness.machine.steps.count() == 0);
         let arguments = vec![Value::Bytes(vec![0; DEFERRED_BYTES_MAX / calls])];
         harness.call_with(1, sequence as u64, &ObjectName::default(), "work", arguments);
     }
     assert!(harness.machine.pending_upgrade().is_none());
     assert!(harness.machine.code().fingerprint.is_empty());
-    let steps = harness.machine.hosted.values();
-    assert_eq!(steps.filter(|step| step.call.session == SessionId(1)).count(), calls);
+    let steps = harness.machine.steps.with_deferred(&harness.machine.state);
+    assert_eq!(steps.filter(|step| CallId::from(step.id).session == SessionId(1)).count(), calls);
 }
 
 #[test]
@@ -769,6 +774,6 @@ fn upgrade_is_aborted_when_the_version_is_raised_and_no_call_is_lost() {
     let mut effects = Vec::new();
     harness.machine.version_raised(harness.index + 1, &mut |effect| effects.push(effect));
     assert!(harness.machine.pending_upgrade().is_none());
-    assert!(matches!(effects[0], Effect::UpgradeEnded(Err(UpgradeError::VersionRaised))));
-    assert!(harness.machine.hosted.values().any(|step| step.call.session == SessionId(1)));
+    assert!(matches!(effects[0], Effect::UpgradeAborted(UpgradeError::VersionRaised)));
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::HostDeferred(..))));
 }

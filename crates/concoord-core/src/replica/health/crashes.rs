@@ -22,9 +22,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use concoord_protocol::call::CallId;
 use concoord_protocol::view::{ReplicaId, View};
 
+use crate::format::entry::StepId;
 use crate::machine::Machine;
 use crate::machine::session::CallStatus;
 use crate::replica::base::Base;
@@ -35,7 +35,7 @@ const RAN_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Crashes {
     /// The call that crashes the worker of each member.
-    reports: BTreeMap<ReplicaId, CallId>,
+    reports: BTreeMap<ReplicaId, StepId>,
     /// The number of the call that crashes the worker of this replica.
     stuck: Option<u64>,
     /// Since when others have said that this call ran there.
@@ -72,11 +72,11 @@ impl Crashes {
     }
 
     /// Returns the call that crashes the worker of this replica, if it has not ended.
-    pub(super) fn stuck_call(&mut self, machine: &Machine) -> Option<CallId> {
+    pub(super) fn stuck_call(&mut self, machine: &Machine) -> Option<StepId> {
         self.reports.retain(|_, call| {
             matches!(machine.call_status(*call), CallStatus::Unknown | CallStatus::Ran)
         });
-        let call = self.stuck.and_then(|number| machine.hosted(number));
+        let call = self.stuck.and_then(|number| machine.steps().id_of(number));
         if call.is_none() {
             self.stuck = None;
         }
@@ -87,7 +87,7 @@ impl Crashes {
     pub(super) fn handle_report(
         &mut self,
         by: ReplicaId,
-        call: CallId,
+        call: StepId,
         base: &Base,
     ) -> Option<CrashVerdict> {
         let me = base.id();
@@ -122,8 +122,8 @@ impl Crashes {
 
     /// Another replica has run the call. Returns whether this replica must install its state, since
     /// the call crashes the worker here.
-    pub(super) fn ran_elsewhere(&mut self, call: CallId, base: &Base) -> bool {
-        let stuck = self.stuck.and_then(|number| base.machine.hosted(number));
+    pub(super) fn ran_elsewhere(&mut self, call: StepId, base: &Base) -> bool {
+        let stuck = self.stuck.and_then(|number| base.machine.steps().id_of(number));
         let now = base.now();
         let since = *self.ran_since.get_or_insert(now);
         // Replicas that have forgotten the call send the same, also if the log is about to skip it.

@@ -2,12 +2,12 @@
 //!
 //! The protocol and its state are in [`super::divergence_check`].
 
-use concoord_protocol::call::CallId;
 use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
 use tracing::Level;
 
 use super::Remedy;
 use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
+use crate::format::entry::StepId;
 use crate::format::entry::{Command, unpack};
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, PeerMessage};
@@ -177,15 +177,15 @@ impl Divergence {
 }
 
 fn worker_progress(base: &Base) -> WorkerProgress {
-    let index = base.machine.finished(base.consensus.applied_index());
-    WorkerProgress { index, digest: base.machine.state.answers }
+    let index = base.machine.steps().finished(base.consensus.applied_index());
+    WorkerProgress { index, digest: base.machine.state().answers }
 }
 
 /// Names the call of that step, if the log still has it.
-fn describe_step(index: u64, step: CallId, base: &Base) -> String {
-    if step.session.0 == 0 {
+fn describe_step(index: u64, step: StepId, base: &Base) -> String {
+    let StepId::Call(step) = step else {
         return "the end of a session, a timer or a removal".into();
-    }
+    };
     let entry = base.consensus.entry(index).and_then(|data| unpack(data).ok());
     let commands = entry.map(|(_, commands)| commands).unwrap_or_default();
     let called = commands.into_iter().find_map(|command| {

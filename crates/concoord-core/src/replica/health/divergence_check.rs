@@ -68,10 +68,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use concoord_protocol::call::CallId;
 use concoord_protocol::limits::COMPARED_ANSWERS_MAX;
 use concoord_protocol::view::ReplicaId;
 
+use crate::format::entry::StepId;
 use crate::machine::AnswerHash;
 use crate::peer::{AnswerList, DivergenceMessage};
 
@@ -111,7 +111,7 @@ impl Replicas {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FirstDifference {
     /// The answer to this step of that entry.
-    Step(u64, CallId),
+    Step(u64, StepId),
     /// An answer to an entry up to this one.
     Before(u64),
     /// The other replica did not list its answers in time.
@@ -406,7 +406,7 @@ impl AnswerHistory {
 
         // A step may have several answers: it may end other calls before it ends itself. So compare
         // the sums of the hashes of each step.
-        let mut sums: BTreeMap<CallId, u32> = BTreeMap::new();
+        let mut sums: BTreeMap<StepId, u32> = BTreeMap::new();
         for (step, hash) in &theirs.answers {
             let sum = sums.entry(*step).or_default();
             *sum = sum.wrapping_add(*hash);

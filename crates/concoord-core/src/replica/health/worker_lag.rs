@@ -85,7 +85,7 @@ impl WorkerLag {
 
     /// Measures the progress of the worker. `oldest_read` is its first unfinished read.
     pub(super) fn measure(&mut self, oldest_read: Option<u64>, base: &Base) {
-        let (undone, last) = base.machine.unfinished();
+        let (undone, last) = base.machine.steps().numbers();
         let first = undone.into_iter().chain(oldest_read).min();
         let marks = &mut self.marks;
         while marks.front().is_some_and(|(number, _)| first.is_none_or(|first| *number < first)) {

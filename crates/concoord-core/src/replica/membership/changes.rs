@@ -175,7 +175,7 @@ impl Changes {
     fn removal(&self, base: &Base) -> Option<Change> {
         let (id, reason) = self.next_removal(base)?;
         // The clock of this replica may be behind that of the last leader.
-        let at_ms = base.machine.state.time_ms.max(base.clock.wall_ms());
+        let at_ms = base.machine.state().time_ms.max(base.clock.wall_ms());
         Some(Change::Remove { id, at_ms, reason })
     }
 

@@ -82,7 +82,7 @@ impl PersistedViews {
     pub(super) fn report(&self, to: Option<ReplicaId>, base: &mut Base) {
         let me = base.id();
         let Base { machine, actions, .. } = base;
-        let view = &machine.state.view;
+        let view = &machine.state().view;
         let (recovery_epoch, number) = self.own;
         // The disk is still writing the present view.
         if (recovery_epoch, number) != (view.recovery_epoch, view.number) {

@@ -7,18 +7,20 @@
 //! - It accepts a replica that has no view yet, and one with a compatible view.
 //! - It answers [`Welcome::Removed`] to a removed replica, and to one with an earlier recovery
 //!   epoch. That replica deletes its state and joins again.
-//! - It refuses a replica of another cluster, of another fork, with another default class, or
-//!   without support for the cluster version.
+//! - It refuses a replica of another cluster, of another fork, without an embedded class of the
+//!   cluster, or without support for the cluster version.
 //!
 //! A replica without `-b` that is started again after a crash would start a second cluster. So
 //! members greet the addresses of removed members, and such a replica joins the cluster that greets
 //! it ([`follows_greeting`]).
 
 use concoord_protocol::message::{PeerHello, Purpose, Welcome};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
 use tracing::Level;
 
 use super::founding::is_empty_founder;
+use crate::error::MissingClass;
 use crate::replica::base::{Base, Phase};
 use crate::replica::readiness::{NotReady, text};
 
@@ -37,16 +39,17 @@ pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
     PeerHello {
         member: base.config().member.clone(),
         view_id: base.joined_view().map(View::id),
-        class: base.machine.interface().class.clone(),
+        class: base.machine.default_class().into(),
         fingerprint: base.machine.code().fingerprint.clone(),
         purpose,
+        embedded: base.machine.classes().embedded().map(|it| it.class.clone()).collect(),
     }
 }
 
 /// Decides whether to accept a peer.
 pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
     let me = &base.config().member;
-    if let Some(refusal) = refuse_other_class(hello, base) {
+    if let Some(refusal) = refuse_other_classes(hello, base) {
         return refusal;
     }
     if hello.member.id == me.id {
@@ -92,7 +95,7 @@ pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
             let others = view.members.len() - 1;
             let why = if others > 0 {
                 format!("with {others} other members")
-            } else if base.machine.state.sessions.opened() > 0 {
+            } else if base.machine.state().sessions.opened() > 0 {
                 "and clients have used it".into()
             } else {
                 "which continued alone".into()
@@ -188,17 +191,31 @@ fn check_member(
     accept(base)
 }
 
-/// Returns the refusal if the default objects of the two replicas have different classes.
-fn refuse_other_class(hello: &PeerHello, base: &Base) -> Option<Welcome> {
-    let class = &base.machine.interface().class;
-    if hello.class != *class {
+/// Returns the refusal if the peer must have the same default class, or more embedded classes.
+fn refuse_other_classes(hello: &PeerHello, base: &Base) -> Option<Welcome> {
+    let class = base.machine.default_class();
+    let must_match = match (base.joined_view(), hello.view_id) {
+        // From version 2 on, a new member gets the default class with the state.
+        (Some(view), None) => view.version < Version::V2 || view.is_provisional(),
+        (None, None) => !base.config().founders.is_empty(),
+        // Without `-b`, a replica follows only the greeting of a cluster of its class.
+        (None, Some(_)) => base.phase() != Phase::Joining,
+        (Some(view), Some(theirs)) => view.cluster != theirs.cluster,
+    };
+    if must_match && hello.class != class {
         return Some(Welcome::Refused(format!(
             "this cluster hosts {class}, not {}: join it with `-o {class}`, or start a cluster for \
              the other class without -b",
             hello.class
         )));
     }
-    None
+    let is_joining = hello.view_id.is_none() && !hello.member.witness;
+    if !is_joining || base.joined_view().is_none() || base.is_witness() {
+        return None;
+    }
+    let mut needed = base.machine.catalog().embedded.iter().map(|interface| &interface.class);
+    let missing = needed.find(|class| !hello.embedded.contains(class))?;
+    Some(Welcome::Refused(MissingClass::Class(missing.clone()).to_string()))
 }
 
 /// Returns the cluster that this replica is joining, if the peer does not belong to it.
@@ -217,7 +234,9 @@ pub(super) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
 /// Whether this cluster consists of this replica alone, and no client has ever used it.
 fn is_untouched(base: &Base) -> bool {
     let view = base.view();
-    view.members.len() == 1 && view.recovery_epoch == 0 && base.machine.state.sessions.opened() == 0
+    view.members.len() == 1
+        && view.recovery_epoch == 0
+        && base.machine.state().sessions.opened() == 0
 }
 
 /// Whether this replica follows the greeting of a cluster, since it has just been started or was
@@ -230,6 +249,7 @@ pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
         Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
     };
     is_fresh
+        && hello.class == base.machine.default_class()
         && hello.member.id != base.id()
         && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
 }

@@ -152,18 +152,11 @@ impl Reads {
             && self.hosted_bytes < HOSTED_READS_BYTES_MAX
             && let Some((connection, call)) = self.waiting.pop_front()
         {
-            let number = machine.next_number();
-            let bytes = call.arguments.len();
+            let (sequence, bytes) = (call.sequence, call.arguments.len());
+            let read = machine.hosted_read(call);
             self.hosted_bytes += bytes + READ_BYTES;
-            self.hosted.insert(number, HostedRead { connection, sequence: call.sequence, bytes });
-            calls.push(HostedCall {
-                number,
-                call: call.id(),
-                thread: call.thread,
-                object: machine.normalize(&call.object),
-                method: call.method,
-                arguments: call.arguments,
-            });
+            self.hosted.insert(read.number, HostedRead { connection, sequence, bytes });
+            calls.push(read);
         }
         calls
     }

@@ -35,7 +35,7 @@ impl WitnessLog {
         if !view.is_valid() {
             return Err(RestoreError::ImpossibleView);
         }
-        base.machine.state.view = view.clone();
+        base.machine.replace_view(view.clone());
         self.start = Some((snapshot.index, view));
         self.changes.clear();
         Ok(())

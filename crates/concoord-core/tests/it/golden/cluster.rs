@@ -205,11 +205,12 @@ impl Cluster {
         (node.worker, node.counter) = (Worker::default(), Counter::default());
         (node.leads, node.committed, node.view) = (false, 0, None);
         let hosting = if node.is_witness {
-            Hosting::without_code(COUNTER.clone())
+            Hosting::new(&COUNTER.class)
         } else if options.hosted {
-            Hosting::worker(vec![COUNTER.clone()])
+            crate::list::hosted(&COUNTER)
         } else {
-            Hosting::native(Box::new(node.counter.clone()))
+            let counter = node.counter.clone();
+            crate::list::embedded(move || counter.clone())
         };
         let process = Some(process(options, at, node.processes));
         let (durable, witness) = (options.durable, node.is_witness);

@@ -52,8 +52,8 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         PeerMessage::Join(_) => "Join".into(),
         PeerMessage::Leave => "Leave".into(),
         PeerMessage::Removed(_) => "Removed".into(),
-        PeerMessage::CallCrashed(call) => format!("CallCrashed {}.{}", call.session, call.sequence),
-        PeerMessage::CallRan(call) => format!("CallRan {}.{}", call.session, call.sequence),
+        PeerMessage::CallCrashed(step) => format!("CallCrashed {step}"),
+        PeerMessage::CallRan(step) => format!("CallRan {step}"),
         PeerMessage::ActiveSessions(sessions) => {
             let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
             format!("ActiveSessions {}", sessions.join(", "))

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::call::{CallId, Outcome, Refusal};
-use concoord_protocol::message::{HostedCall, STEPS, StepProgress};
+use concoord_protocol::message::{HostedCall, StepProgress};
 use concoord_protocol::value::{Arguments, Value};
 
 use super::cluster::{Cluster, Step};
@@ -61,7 +61,7 @@ impl Cluster {
                         worker.crashing_call = Some(call.number);
                         let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                         worker.queue.push_front(rest);
-                        let CallId { session, sequence } = call.call;
+                        let CallId { session, sequence } = call.step.label().0;
                         let text =
                             format!("the worker of {node} crashes at call {session}.{sequence}");
                         self.print(format_args!("{text}, twice"));
@@ -76,7 +76,7 @@ impl Cluster {
             }
             WorkerAction::Read { calls, .. } => {
                 let read = |call: &HostedCall| {
-                    let value = counter.read(&call.method, &Arguments::default()).unwrap();
+                    let value = counter.read(call.step.label().1, &Arguments::default()).unwrap();
                     StepProgress::Ended(call.number, Outcome::Returned(value.encode().unwrap()))
                 };
                 Event::Done(calls.iter().map(read).collect(), None)
@@ -110,7 +110,7 @@ impl Cluster {
 
     fn change_code(&mut self, node: usize, action: CodeAction) -> Event {
         let (text, event) = match action {
-            CodeAction::Load(_) => ("loads the cluster's code", Event::Restored(Ok(()))),
+            CodeAction::Load(..) => ("loads the cluster's code", Event::Restored(Ok(()))),
             CodeAction::Prepare(migration, _) if version(&migration.code) == node as i64 => {
                 ("fails to migrate", Event::Prepared(migration.id, Err("KeyError".into())))
             }
@@ -137,6 +137,7 @@ impl Cluster {
 
 /// Whether the call crashes the worker of that node.
 fn crashes(call: &HostedCall, node: usize) -> bool {
+    let Some(call) = call.step.call() else { return false };
     let arguments = Arguments::decode(&call.arguments).unwrap();
     let only = arguments.keyword.iter().find(|(name, _)| name == "only");
     call.method == "crash"
@@ -146,9 +147,9 @@ fn crashes(call: &HostedCall, node: usize) -> bool {
 fn run(mut counter: Counter, call: &HostedCall) -> Outcome {
     let mut value = Value::None;
     // Other steps, such as the end of a session, do not change a counter.
-    if !STEPS.contains(&call.method.as_str()) {
+    if let Some(call) = call.step.call() {
         let mut effects = Vec::new();
-        let mut context = Context::new(ObjectStep::default(), call.call, 0, &mut effects);
+        let mut context = Context::new(ObjectStep::default(), call.id, 0, &mut effects);
         let arguments = Arguments::decode(&call.arguments).unwrap();
         match counter.apply(&call.method, &arguments, &mut context).unwrap() {
             Reply::Value(returned) => value = returned,

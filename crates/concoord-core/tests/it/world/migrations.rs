@@ -30,7 +30,7 @@ impl World {
         let versions = &mut slot.worker.versions;
         let list = slot.list.lock().unwrap().clone();
         match action {
-            CodeAction::Load(code) => {
+            CodeAction::Load(code, _) => {
                 *versions = Versions { current: version(&code), next: None };
                 slot.list.lock().unwrap().clear();
                 slot.worker.iteration_order = 0;

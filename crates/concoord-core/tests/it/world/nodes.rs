@@ -82,11 +82,12 @@ impl World {
         };
         slot.list = Arc::default();
         let hosting = if witness {
-            Hosting::without_code(LIST.clone())
+            Hosting::new(&LIST.class)
         } else if self.hosted {
-            Hosting::worker(vec![LIST.clone()])
+            crate::list::hosted(&LIST)
         } else {
-            Hosting::native(Box::new(List(Arc::clone(&slot.list))))
+            let list = Arc::clone(&slot.list);
+            crate::list::embedded(move || List(Arc::clone(&list)))
         };
         slot.worker = Worker::default();
         let config = self.config(member, bootstrap, seed);

@@ -8,7 +8,7 @@ use concoord_core::object::{Context, Object, Reply, Restore, Step};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{HostedCall, LOST, StepProgress};
+use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
 use concoord_protocol::value::{Arguments, Value};
 
 use super::migrations::Versions;
@@ -55,7 +55,7 @@ impl World {
                 worker.crashing_call = None;
                 // As in the server, the worker first gets the latest code, and reads stay.
                 let code = worker.requests.iter().rev().find_map(|request| match request {
-                    WorkerAction::Code(CodeAction::Load(code) | CodeAction::Commit(code)) => {
+                    WorkerAction::Code(CodeAction::Load(code, _) | CodeAction::Commit(code)) => {
                         Some(Arc::clone(code))
                     }
                     _ => None,
@@ -63,7 +63,9 @@ impl World {
                 worker.requests.retain(|request| matches!(request, WorkerAction::Read { .. }));
                 worker.requests.push_front(action);
                 if let Some(code) = code {
-                    worker.requests.push_front(WorkerAction::Code(CodeAction::Load(code)));
+                    worker
+                        .requests
+                        .push_front(WorkerAction::Code(CodeAction::Load(code, String::new())));
                 }
             }
             action => worker.requests.push_back(action),
@@ -104,7 +106,7 @@ impl World {
             WorkerAction::Apply { calls, .. } => calls.as_slice(),
             _ => &[],
         });
-        calls.map(|call| call.arguments.len()).sum()
+        calls.filter_map(|call| call.step.call()).map(|call| call.arguments.len()).sum()
     }
 
     pub(super) fn wake_worker(&mut self, node: usize) {
@@ -135,14 +137,15 @@ impl World {
                 if calls.is_empty() {
                     return self.wake_worker(node);
                 }
-                let HostedCall { number, call, method, arguments, .. } = calls.remove(0);
+                let HostedCall { number, step } = calls.remove(0);
+                let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
                 let arguments = Arguments::decode(&arguments).unwrap();
                 if !calls.is_empty() {
                     let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                     slot.worker.requests.push_front(rest);
                 }
                 // The end of some sessions crashes the worker as well.
-                let is_end = method == LOST && call.session.0.is_multiple_of(3);
+                let is_end = matches!(step, HostedStep::EndSession(it) if it.0.is_multiple_of(3));
                 let is_poison = matches!(arguments.positional.first(), Some(Value::Int(..0)));
                 if crash_on_poison && (is_end || is_poison) {
                     slot.worker.crashing_call = Some(number);
@@ -150,7 +153,7 @@ impl World {
                         self.record("worker crashed on a session end");
                     }
                     Event::CallCrashed(number)
-                } else if method.starts_with('_') {
+                } else if step.call().is_none() {
                     // Steps other than calls, such as the end of a session, do not change a list.
                     let nothing = Outcome::Returned(Value::None.encode().unwrap());
                     Event::Done(vec![StepProgress::Ended(number, nothing)], None)
@@ -166,7 +169,7 @@ impl World {
             }
             WorkerAction::Read { calls, .. } => {
                 let outcome = |call: &HostedCall| {
-                    let value = list.read(&call.method, &Arguments::default()).unwrap();
+                    let value = list.read(call.step.label().1, &Arguments::default()).unwrap();
                     StepProgress::Ended(call.number, Outcome::Returned(value.encode().unwrap()))
                 };
                 Event::Done(calls.iter().map(outcome).collect(), None)

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._host import pickling
 from concoord._host.determinism import draws
 from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, is_model
+from concoord._host.load import load_class
 from concoord._host.migration import MIGRATE, MigrationError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
@@ -107,6 +108,11 @@ def check(state: Callable[[], Any]) -> None:
     if findings.changes or findings.stand_ins:
         # Pickle visits exactly the objects that are stored.
         pickling.dumps(state(), reducer_override=visit)
+
+
+def load_definition(class_name: str, path: list[str]) -> Any:
+    """Return a hosted class, or the class or function that has this path inside of it."""
+    return functools.reduce(getattr, path, load_class(class_name, is_local=False))
 
 
 def load_export(

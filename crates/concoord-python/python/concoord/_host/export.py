@@ -5,12 +5,14 @@ from __future__ import annotations
 import copyreg
 import enum
 import functools
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import pickling
 from concoord._host.by_name import (
     Format,
     Names,
+    load_definition,
     load_export,
     load_flags,
     load_member,
@@ -36,8 +38,9 @@ PLAIN_KEYS = frozenset({str, int, float, bytes, bool, type(None)})
 class Export:
     """A state, and what the new worker must know beside it. Its pickle loads as the state."""
 
-    def __init__(self, state: Any) -> None:
-        """Store the state. The other attributes fill while it is pickled."""
+    def __init__(self, state: Any, renamed: dict[type, str]) -> None:
+        """Store the state, and the new names of hosted classes. The rest fills while pickling."""
+        self._renamed = renamed
         self._state = state
         self._reducers: dict[type, Callable[[Any], Any] | None] = {}
         self._containers: dict[int, Any] = {}
@@ -57,6 +60,8 @@ class Export:
         return load_export, (self._state, self.fields, self.keys, self.unordered)
 
     def _reduce(self, value: Any) -> Any:
+        if isinstance(value, (type, FunctionType)):
+            return self._reduce_definition(value)
         cls: Any = type(value)
         if cls not in self._reducers:
             self._reducers[cls] = _reducer_of(cls)
@@ -64,6 +69,14 @@ class Export:
                 self.fields.append((cls, tuple(fields)))
         reducer = self._reducers[cls]
         return NotImplemented if reducer is None else reducer(value)
+
+    def _reduce_definition(self, value: Any) -> Any:
+        """Refer to a renamed class, and to what is defined inside of it, by the new name."""
+        for cls, name in self._renamed.items():
+            inner = f"{value.__qualname__}.".removeprefix(f"{cls.__qualname__}.")
+            if value.__module__ == cls.__module__ and len(inner) <= len(value.__qualname__):
+                return load_definition, (name, inner.split(".")[:-1])
+        return NotImplemented
 
     def _note_keys(self, value: Any) -> None:
         """Pickle passes dicts and sets only to this hook."""

@@ -47,7 +47,7 @@ def check_waits(waits: Waits, objects: dict[Any, Any], *, can_wake: bool) -> Non
                 f"or cancel the timer in {MIGRATE}"
             )
             raise MigrationError(message)
-    if waits.has_parked and not can_wake:
+    if not can_wake and any(key in objects for key in waits.keys_with_parked()):
         message = "calls are waiting, so the new class needs a method with _concoord_command"
         raise MigrationError(message)
     # A migration is not a step of the log, so it can't deliver replies.

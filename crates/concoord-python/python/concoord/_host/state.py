@@ -15,7 +15,6 @@ import struct
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import pickling, version
-from concoord._host.export import Export
 from concoord._host.load import LoadError
 
 if TYPE_CHECKING:
@@ -92,9 +91,11 @@ class StateSerializer:
         """Restore what `dump` returned."""
         return self._from_value(pickle.loads(pickled))  # noqa: S301 - replicas trust each other
 
-    def load_from(self, pipe: int) -> State:
+    def load_from(self, pipe: int, if_empty: State | None = None) -> State:
         """Restore a state that a replica of this cluster sends through a pipe."""
         with open(pipe, "rb", buffering=1 << 20, closefd=False) as file:
+            if if_empty is not None and not file.peek(1):
+                return if_empty
             return self._from_value(pickle.load(file))  # noqa: S301 - replicas trust each other
 
     def write(self, state: State, to: int, status: int) -> int:
@@ -121,20 +122,11 @@ class StateSerializer:
 
         return _fork(write, to, status)
 
-    def export(self, state: State, to: int, status: int) -> int:
-        """Write the state for other code, in a forked process. Return the id of the process."""
+    def write_bytes(self, dumps: Callable[[], bytes], to: int, status: int) -> int:
+        """Write what `dumps` returns to a pipe, in a forked process. Return its id."""
 
         def write(pipe: _Pipe) -> bool:
-            pipe.write(Export(self.to_value(state)).dumps())
-            return False
-
-        return _fork(write, to, status)
-
-    def write_bytes(self, pickled: bytes, to: int, status: int) -> int:
-        """Write what `dump` returned to a pipe, in a forked process. Return its id."""
-
-        def write(pipe: _Pipe) -> bool:
-            pipe.write(pickled)
+            pipe.write(dumps())
             return False
 
         return _fork(write, to, status)

@@ -16,8 +16,10 @@ from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+Key = tuple[str, str]
+"""The class and the name of an object."""
 
 SKIPS_MAX = 3
 """After this many entries in a row with a skipped first step and due timers, a timer is dropped."""
@@ -119,10 +121,9 @@ class Waits:
         """The timers that have not fired."""
         return tuple(self._timers)
 
-    @property
-    def has_parked(self) -> bool:
-        """Whether any call is parked."""
-        return bool(self._parked)
+    def keys_with_parked(self) -> list[Key]:
+        """Return the keys of the objects that have parked calls."""
+        return list(dict.fromkeys(parked.key for parked in self._parked.values()))
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Return the replicated state, without the current step."""
@@ -290,6 +291,20 @@ class Waits:
             if owner_key == key and number <= last_number:
                 del self._owned[number], owned.__dict__["_number"]
         self._stop(lambda timer: timer.key == key and timer.number <= last_number)
+
+    def change_keys(self, new_key: Callable[[Key], Key | None]) -> None:
+        """Follow the objects to new keys. For `None`, keep only the ids of their parked calls."""
+        for call, parked in self._parked.items():
+            key = new_key(parked.key)
+            orphan = parked._replace(value=None, queue=None)
+            self._parked[call] = orphan if key is None else parked._replace(key=key)
+        for number, (old, owned) in list(self._owned.items()):
+            if key := new_key(old):
+                self._owned[number] = key, owned
+            else:
+                del self._owned[number], owned.__dict__["_number"]
+        self._timers = [timer._replace(key=new_key(timer.key)) for timer in self._timers]
+        self._stop(lambda timer: timer.key is None)
 
     def stop_timers_after(self, number: int) -> None:
         """Stop the timers with a greater number: the constructor that set them failed."""

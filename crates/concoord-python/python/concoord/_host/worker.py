@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._host import by_name, determinism, pickling
+from concoord._host import by_name, determinism, pickling, version1
 from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.determinism import Code
+from concoord._host.export import Export
 from concoord._host.fingerprint import fingerprint, imported_since, references
 from concoord._host.importer import Importer
 from concoord._host.load import LoadError, add_current_folder, load_class
@@ -39,7 +40,7 @@ from concoord.exception import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._host.waits import Timer
+    from concoord._host.waits import Key, Timer
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
@@ -48,11 +49,6 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
-
-Key = tuple[str, str]
-"""Class and name of an object. The class is empty for the first class that the worker loaded."""
-
-DEFAULT: Key = ("", "")
 
 
 class HostedClass:
@@ -102,15 +98,17 @@ class Host:
         self._objects: dict[Key, Any] = {}
         self._methods: dict[Key, dict[str, Any]] = {}
         self._states = StateSerializer(lambda key: self._hosted(key).serializer)
+        self._default_class: str | None = None
         self.passes_commands = False
 
     def load(
-        self, names: list[str], sources: dict[str, bytes] | None
+        self, names: list[str], sources: dict[str, bytes] | None, default_class: str
     ) -> tuple[list[Any], dict[str, str], dict[str, bytes]]:
         """Import the classes from `sources` or from this host. Create the object of the first one.
 
         Return their interfaces, the fingerprint of the code, and its source files.
         """
+        self._default_class = default_class if names[:1] == [default_class] else None
         add_current_folder()
         importer = Importer(names, sources)
         sys.meta_path.insert(0, importer)
@@ -134,11 +132,12 @@ class Host:
     def set_version(self, version: int, /) -> None:
         """Follow the rules of this cluster version from now on."""
         _version.current = version
+        self._convert_keys()
 
     @property
-    def methods(self) -> dict[str, Any]:
-        """The methods of the default object."""
-        return self._methods[DEFAULT]
+    def unnamed_class(self) -> str | None:
+        """The class that is the empty string in keys, as long as they are those of version 1."""
+        return self._default_class if version1.FIRST in self._objects else None
 
     def methods_of(self, class_name: str, name: str) -> dict[str, Any]:
         """Return the methods of an object. Create the object if it does not exist."""
@@ -234,13 +233,32 @@ class Host:
         self._methods.pop(key, None)
         _waits.current().forget_object(key, ObjectRemovedError(f"{name!r} was removed"))
 
+    def remove_class(self, class_name: str) -> None:
+        """End the calls that were parked at the objects of a class that an upgrade has removed."""
+        waits = _waits.current()
+        for key in waits.keys_with_parked():
+            if key[0] == class_name:
+                self.remove(*key)
+
     def snapshot(self, to: int, status: int) -> int:
         """Write the current state to a pipe, in a forked process. Return its id."""
         return self._states.write(self._state(), to, status)
 
-    def export(self, to: int, status: int) -> int:
-        """Write the state like `snapshot`, for a worker with other code."""
-        return self._states.export(self._state(), to, status)
+    def exporter(self, renamed: dict[str, str], removed: set[str]) -> Callable[[int, int], int]:
+        """Return a function like `snapshot`, for a worker with other code and these classes."""
+
+        def new_key(key: Key) -> Key | None:
+            return None if key[0] in removed else (renamed.get(key[0], key[0]), key[1])
+
+        def dumps() -> bytes:
+            # This runs in the forked process, so it may change the state.
+            for old, new in renamed.items():
+                self._classes[new] = self._classes[old]
+            self._change_keys(new_key)
+            classes = {self._classes[new].cls: new for new in renamed.values()}
+            return Export(self._states.to_value(self._state()), classes).dumps()
+
+        return functools.partial(self._states.write_bytes, dumps)
 
     def normalize(self, to: int, status: int) -> int:
         """Replace the objects by restored ones, and write their state like `snapshot`.
@@ -249,7 +267,7 @@ class Host:
         """
         pickled = self._states.dump(self._state())
         self._set_state(self._states.load(pickled))
-        return self._states.write_bytes(pickled, to, status)
+        return self._states.write_bytes(lambda: pickled, to, status)
 
     def reap(self, process: int) -> bool:
         """Wait for a process that wrote the state. Return whether it succeeded."""
@@ -272,7 +290,7 @@ class Host:
             determinism.end()
             self._draws.step = ("loading",)
         try:
-            self.restore(pipe)
+            self._set_state(self._states.load_from(pipe, if_empty=({}, _waits.Waits())))
         except MigrationError:
             raise
         except BaseException as error:
@@ -297,7 +315,7 @@ class Host:
 
     def _add_class(self, name: str, cls: type) -> None:
         hosted = HostedClass(name, cls)
-        _waits.current().key = DEFAULT
+        _waits.current().key = version1.FIRST
         try:
             instance = hosted.create_separate() if self._classes else hosted.create()
         except (Exception, SystemExit) as error:
@@ -305,10 +323,9 @@ class Host:
             raise LoadError(message) from error
         hosted.serializer.check(name, instance)
         if not self._classes:
-            # Store the class under its own name, too. If the cluster's default class is a
-            # built-in one, objects of this class are addressed by that name.
+            # The first state has the keys of version 1, since the version is not known yet.
             self._classes[""] = hosted
-            self._set_object(DEFAULT, instance)
+            self._set_object(version1.FIRST, instance)
         self._classes[name] = hosted
 
     def _state(self) -> State:
@@ -320,6 +337,18 @@ class Host:
         _waits.set_current(waits)
         for key, instance in objects.items():
             self._set_object(key, instance)
+        self._convert_keys()
+
+    def _convert_keys(self) -> None:
+        if _version.current >= _version.V2 and version1.FIRST in self._objects:
+            self._change_keys(lambda key: version1.converted(key, self._default_class))
+
+    def _change_keys(self, new_key: Callable[[Key], Key | None]) -> None:
+        """Give each object a new key, or drop it. Its parked calls stay for `remove_class`."""
+        objects, waits = self._state()
+        waits.change_keys(new_key)
+        kept = {new: instance for key, instance in objects.items() if (new := new_key(key))}
+        self._set_state((kept, waits))
 
     def _hosted(self, key: Key) -> HostedClass:
         return self._classes[key[0]]

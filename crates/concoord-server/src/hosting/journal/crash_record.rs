@@ -198,7 +198,8 @@ impl CrashRecord {
             WorkerAction::Read { calls, .. } => {
                 for call in calls.iter().take(self.reads_left) {
                     self.reads_left -= 1;
-                    self.suspects.insert(call.number, (Suspect::Read(call.call), STRIKES_MAX));
+                    self.suspects
+                        .insert(call.number, (Suspect::Read(call.step.label().0), STRIKES_MAX));
                 }
             }
             WorkerAction::Skip(number) => {

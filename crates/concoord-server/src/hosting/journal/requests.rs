@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::BytesMut;
 use concoord_core::replica::WorkerAction;
 use concoord_protocol::limits::LOG_BYTES_MAX;
-use concoord_protocol::message::{HostedCall, SKIPPED, ToWorker, write_frame};
+use concoord_protocol::message::{HostedCall, HostedStep, ToWorker, write_frame};
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the core requests one earlier, which serves as well.
@@ -69,7 +69,7 @@ impl Requests {
     /// Writes the remaining calls of the next request, or only the first of them if it must run
     /// `alone`. Returns the numbers of the first and the last one that was written.
     ///
-    /// Replaces each skipped call by [`SKIPPED`]. The worker still needs the entry, since its timers
+    /// Replaces each skipped call by [`HostedStep::Skipped`]. The worker still needs the entry, since its timers
     /// must fire.
     pub(super) fn write_calls(&mut self, alone: bool, to: &mut BytesMut) -> (u64, u64) {
         let request = self.all.get(self.sent).expect("the caller has checked it");
@@ -97,7 +97,7 @@ impl Requests {
 
     fn unless_skipped(&self, call: &HostedCall) -> HostedCall {
         if self.skipped.contains(&call.number) {
-            HostedCall { number: call.number, method: SKIPPED.into(), ..HostedCall::default() }
+            HostedCall { number: call.number, step: HostedStep::Skipped }
         } else {
             call.clone()
         }
@@ -230,7 +230,7 @@ pub(super) fn state_number(request: &ToWorker) -> Option<u64> {
 
 /// Returns the number of a request for a state that leaves the objects unchanged.
 fn snapshot_number(request: &ToWorker) -> Option<u64> {
-    if let ToWorker::Snapshot(number) | ToWorker::Export(number) = request {
+    if let ToWorker::Snapshot(number) | ToWorker::Export(number, _) = request {
         Some(*number)
     } else {
         None
@@ -238,7 +238,7 @@ fn snapshot_number(request: &ToWorker) -> Option<u64> {
 }
 
 fn size(call: &HostedCall) -> usize {
-    call.arguments.len() + CALL_BYTES
+    call.step.call().map_or(0, |call| call.arguments.len()) + CALL_BYTES
 }
 
 fn has_call(request: &ToWorker, number: u64) -> bool {
@@ -250,7 +250,7 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => calls,
         ToWorker::Load { .. }
         | ToWorker::Snapshot(_)
-        | ToWorker::Export(_)
+        | ToWorker::Export(..)
         | ToWorker::Checkpoint(..)
         | ToWorker::Migrate { .. }
         | ToWorker::Restore => &[],

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Sources};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{FromWorker, ToWorker, read_message, take_frame, write_frame};
@@ -40,7 +41,7 @@ const LINE_BYTES_MAX: usize = 4 << 10;
 /// Why the objects could not be loaded or migrated, as a sentence for operators.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct LoadError(pub(super) String);
+pub struct LoadError(pub(crate) String);
 
 /// Reads the next message of the worker.
 pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorker, ReadError> {
@@ -66,25 +67,35 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts the first Python with the classes in the files of this host. Returns their code.
-    pub(super) async fn start_from_files(spec: &WorkerSpec) -> Result<(Self, Code), LoadError> {
+    pub(super) async fn start_from_files(
+        spec: &WorkerSpec,
+        default_class: &str,
+    ) -> Result<(Self, Code), LoadError> {
         let command = spec.commands.first().map(Vec::as_slice).unwrap_or_default();
-        start(command, spec.classes.clone(), None, spec.load_timeout).await
+        start(command, spec.classes.clone(), None, default_class, spec.load_timeout).await
     }
 
     /// Starts the first Python that has the version and the packages which this code needs.
-    pub(super) async fn start(spec: &WorkerSpec, code: &Code) -> Result<Self, LoadError> {
+    pub(super) async fn start(
+        spec: &WorkerSpec,
+        code: &Code,
+        default_class: &str,
+    ) -> Result<Self, LoadError> {
         let mut reasons = Vec::new();
         for command in &spec.commands {
             let sources = Some(code.sources.clone());
-            let reason = match start(command, code.classes(), sources, spec.load_timeout).await {
-                Ok((process, Code { fingerprint, .. })) => {
-                    match fingerprint.difference("found", &code.fingerprint, "needed") {
-                        None => return Ok(process),
-                        Some(difference) => difference.to_string(),
+            let reason =
+                match start(command, code.classes(), sources, default_class, spec.load_timeout)
+                    .await
+                {
+                    Ok((process, Code { fingerprint, .. })) => {
+                        match fingerprint.difference("found", &code.fingerprint, "needed") {
+                            None => return Ok(process),
+                            Some(difference) => difference.to_string(),
+                        }
                     }
-                }
-                Err(LoadError(reason)) => reason,
-            };
+                    Err(LoadError(reason)) => reason,
+                };
             reasons.push(format!("{} can't run the code: {reason}", program(command)));
         }
         let advice = "If a version or package is missing, give the replica another --python.";
@@ -97,6 +108,7 @@ impl Process {
     pub(super) async fn export_with_any_packages(
         spec: &WorkerSpec,
         code: &Code,
+        default_class: &str,
         state: Bytes,
     ) -> Result<Bytes, LoadError> {
         let mut reasons = Vec::new();
@@ -104,8 +116,10 @@ impl Process {
             let exported = async {
                 let sources = Some(code.sources.clone());
                 let (mut process, _) =
-                    start(command, code.classes(), sources, spec.load_timeout).await?;
-                process.convert(state.clone(), ToWorker::Restore, ToWorker::Export(0)).await
+                    start(command, code.classes(), sources, default_class, spec.load_timeout)
+                        .await?;
+                let export = ToWorker::Export(0, ClassChanges::default());
+                process.convert(state.clone(), ToWorker::Restore, export).await
             };
             match exported.await {
                 Ok(state) => return Ok(state),
@@ -222,6 +236,7 @@ async fn start(
     command: &[OsString],
     classes: Vec<String>,
     sources: Option<Sources>,
+    default_class: &str,
     limit: Duration,
 ) -> Result<(Process, Code), LoadError> {
     let class = classes.join(" and ");
@@ -231,7 +246,8 @@ async fn start(
         let advice = if is_folder { "; it is a folder: append /bin/python" } else { "" };
         LoadError(format!("{program} can't be started to host {class}: {error}{advice}"))
     })?;
-    let answer = timeout(limit, ask(&mut process, ToWorker::Load { classes, sources })).await;
+    let load = ToWorker::Load { classes, sources, default_class: default_class.into() };
+    let answer = timeout(limit, ask(&mut process, load)).await;
     let Ok(answer) = answer else {
         return Err(LoadError(format!(
             "{class} did not load within {limit:?}: does its module wait for something?"

@@ -213,14 +213,8 @@ fn folder_with_other_files_is_refused() {
 }
 
 #[test]
-fn folder_of_another_replica_or_a_newer_version_is_refused() {
+fn folder_of_another_role_or_a_newer_version_is_refused() {
     let folder = used();
-    let other = FolderOwner { class: "bank.Vault".into(), ..owner() };
-    assert_eq!(
-        refusal_of(folder.path(), other),
-        "DIR contains a bank.Account, not a bank.Vault: start the replica with -o bank.Account, or \
-         name another folder with --data-dir"
-    );
     let other = FolderOwner { witness: true, ..owner() };
     assert_eq!(
         refusal_of(folder.path(), other),

@@ -3,7 +3,9 @@
 mod restarts;
 
 use concoord_protocol::call::{CallId, SessionId};
-use concoord_protocol::message::{HostedCall, SKIPPED, read_message, take_frame};
+use concoord_protocol::message::{HostedStep, read_message, take_frame};
+use concoord_protocol::version::Version;
+use concoord_test::fake_worker;
 
 use super::requests::{JOURNAL_CALLS_MAX, calls_of};
 use super::*;
@@ -11,15 +13,19 @@ use super::*;
 #[test]
 fn export_is_requested_again_if_a_later_snapshot_finishes_first() {
     let mut journal = Journal::new(Duration::MAX, Duration::MAX);
-    let mut exported = journal.export(Version::V2);
+    let mut exported = journal.export(Some(ClassChanges::default()));
     journal.add(WorkerAction::Snapshot(1));
     let next = |journal: &mut Journal| journal.send(Instant::now(), &mut BytesMut::new());
     let state = |bytes: &'static str| Ok(SavedState { bytes: bytes.into(), has_sets: false });
-    let NextMessage::SaveState(ToWorker::Export(first), _) = next(&mut journal) else { panic!() };
+    let NextMessage::SaveState(ToWorker::Export(first, _), _) = next(&mut journal) else {
+        panic!()
+    };
     assert_eq!(next(&mut journal), NextMessage::SaveState(ToWorker::Snapshot(1), 1));
 
     journal.receive_state(1, state("by position"));
-    let NextMessage::SaveState(ToWorker::Export(second), _) = next(&mut journal) else { panic!() };
+    let NextMessage::SaveState(ToWorker::Export(second, _), _) = next(&mut journal) else {
+        panic!()
+    };
     journal.receive_state(first, state("late"));
     journal.receive_state(second, state("by name"));
     assert_eq!(exported.try_recv().unwrap().unwrap(), "by name");
@@ -28,7 +34,7 @@ fn export_is_requested_again_if_a_later_snapshot_finishes_first() {
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn apply(number: u64) -> WorkerAction {
-    let call = HostedCall { number, method: "add".into(), ..HostedCall::default() };
+    let call = fake_worker::call(number, "add");
     WorkerAction::Apply {
         index: number,
         time_ms: 0,
@@ -63,7 +69,7 @@ fn next_frame(journal: &mut Journal) -> Vec<(u64, String)> {
     assert_eq!(journal.send(Instant::now(), &mut to), NextMessage::Frame);
     let frame = take_frame(&mut to, 1 << 20).unwrap().unwrap();
     let request: ToWorker = read_message(&frame).unwrap();
-    calls_of(&request).iter().map(|call| (call.number, call.method.clone())).collect()
+    calls_of(&request).iter().map(|call| (call.number, call.step.label().1.to_owned())).collect()
 }
 
 /// Sends everything that can be sent now. Returns the number of messages.
@@ -172,7 +178,7 @@ fn timeout_of_a_call_starts_when_the_worker_begins_with_it() {
 #[test]
 fn skipped_calls_are_replaced_in_whole_batches_and_when_sent_alone() {
     let step = |number, method: &str| (number, method.to_owned());
-    let call = |number| HostedCall { number, method: "add".into(), ..HostedCall::default() };
+    let call = |number| fake_worker::call(number, "add");
     let mut journal = Journal::new(MINUTE, MINUTE);
     let (index, time_ms, clock_ms) = (1, 0, 0);
     let calls = vec![call(1), call(2)];
@@ -182,13 +188,13 @@ fn skipped_calls_are_replaced_in_whole_batches_and_when_sent_alone() {
     assert_eq!(next_frame(&mut journal), [step(1, "add")]);
     assert!(matches!(journal.worker_ended(), Some(Event::CallCrashed(1))));
     assert!(journal.add(WorkerAction::Skip(1)).is_some());
-    assert_eq!(next_frame(&mut journal), [step(1, SKIPPED)]);
+    assert_eq!(next_frame(&mut journal), [step(1, HostedStep::Skipped.label().1)]);
     assert!(journal.receive(done(1), Instant::now()).unwrap().is_none(), "it has its result");
     assert_eq!(next_frame(&mut journal), [step(2, "add")]);
     journal.receive(done(2), Instant::now()).unwrap();
     assert_eq!(send(&mut journal), 0);
     journal.worker_ended();
-    assert_eq!(next_frame(&mut journal), [step(1, SKIPPED), step(2, "add")]);
+    assert_eq!(next_frame(&mut journal), [step(1, HostedStep::Skipped.label().1), step(2, "add")]);
 }
 
 #[test]
@@ -218,7 +224,7 @@ fn woken_call_is_answered_once_when_worker_crashes() {
 #[test]
 fn unanswered_read_is_repeated_after_another_state_was_restored() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    let read = HostedCall { number: 2, method: "total".into(), ..HostedCall::default() };
+    let read = fake_worker::call(2, "total");
     journal.add(apply(1));
     send(&mut journal);
     journal.receive(done(1), Instant::now()).unwrap();
@@ -238,7 +244,7 @@ fn unanswered_read_is_repeated_after_another_state_was_restored() {
 #[test]
 fn read_is_not_blamed_for_a_call_before_the_restored_state() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    let read = HostedCall { number: 2, method: "total".into(), ..HostedCall::default() };
+    let read = fake_worker::call(2, "total");
     journal.add(apply(1));
     journal.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls: vec![read] });
     assert_eq!(send(&mut journal), 2);
@@ -255,7 +261,7 @@ fn read_is_not_blamed_for_a_call_before_the_restored_state() {
 
 #[test]
 fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
-    let call = |number| HostedCall { number, method: "add".into(), ..HostedCall::default() };
+    let call = |number| fake_worker::call(number, "add");
     let mut journal = Journal::new(MINUTE, MINUTE);
     for number in [1, 3, 5, 7] {
         let calls = vec![call(number), call(number + 1)];
@@ -308,7 +314,7 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
 #[test]
 fn each_call_of_an_entry_has_the_whole_timeout() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    let call = |number| HostedCall { number, method: "add".into(), ..HostedCall::default() };
+    let call = |number| fake_worker::call(number, "add");
     let calls = vec![call(1), call(2)];
     journal.add(WorkerAction::Apply {
         index: 1,

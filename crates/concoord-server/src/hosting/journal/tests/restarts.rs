@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use concoord_protocol::message::{HostedCall, MethodCall};
 use concoord_protocol::view::ReplicaId;
 use concoord_test::Random;
 use tempfile::TempDir;
@@ -81,7 +82,8 @@ impl Process {
     fn call(&self, step: u64) -> HostedCall {
         let call = CallId { session: SessionId(1), sequence: step };
         let number = self.offset + step;
-        HostedCall { number, call, method: "add".into(), ..HostedCall::default() }
+        let call = MethodCall { id: call, method: "add".into(), ..MethodCall::default() };
+        HostedCall { number, step: HostedStep::Call(call) }
     }
 
     fn apply(&mut self, index: u64, steps: &[u64]) {
@@ -113,7 +115,7 @@ impl Process {
             self.frames += 1;
             let frame = take_frame(&mut to, 1 << 20).unwrap().unwrap();
             for call in calls_of(&read_message(&frame).unwrap()) {
-                if call.method != SKIPPED && kills(call.number - self.offset) {
+                if call.step != HostedStep::Skipped && kills(call.number - self.offset) {
                     return End::Killed(call.number - self.offset);
                 }
                 self.journal.receive(done(call.number), Instant::now()).unwrap();

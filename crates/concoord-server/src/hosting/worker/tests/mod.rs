@@ -8,6 +8,7 @@ use concoord_protocol::message::{HostedCall, StepProgress};
 use concoord_protocol::value::Value;
 use concoord_test::fake_worker::{self, CHANGED, HANGS_OF_SNAPSHOT};
 use tokio::task::LocalSet;
+use tokio::time::timeout;
 
 use super::*;
 
@@ -24,7 +25,7 @@ fn fake_worker() {
 fn spec(class: &str) -> WorkerSpec {
     WorkerSpec {
         classes: vec![class.into()],
-        commands: vec![fake_worker::command("worker::tests::fake_worker")],
+        commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
     }
@@ -44,14 +45,14 @@ impl Hosted {
 
     async fn load_as(spec: WorkerSpec) -> Self {
         let inbox = Inbox::default();
-        let worker = Worker::from_local_files(spec, inbox.clone()).await.expect("it loads");
+        let worker = Worker::from_local_files(spec, "", inbox.clone()).await.expect("it loads");
         Self { worker, inbox, events: Vec::new(), number: 0 }
     }
 
     fn calls(&mut self, methods: &[&str]) -> Vec<HostedCall> {
         let mut call = |method: &&str| {
             self.number += 1;
-            HostedCall { number: self.number, method: (*method).into(), ..HostedCall::default() }
+            fake_worker::call(self.number, method)
         };
         methods.iter().map(&mut call).collect()
     }
@@ -292,7 +293,7 @@ fn invalid_state_is_refused_and_the_next_one_is_restored() {
 fn load_errors_say_why() {
     run_local(async {
         let why = |spec| async move {
-            Worker::from_local_files(spec, Inbox::default()).await.err().unwrap().to_string()
+            Worker::from_local_files(spec, "", Inbox::default()).await.err().unwrap().to_string()
         };
         assert_eq!(why(spec("fake.Missing")).await, "there is no class Missing in fake");
         let died = why(spec("fake.Dies")).await;

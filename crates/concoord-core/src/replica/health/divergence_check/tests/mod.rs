@@ -1,4 +1,4 @@
-use concoord_protocol::call::SessionId;
+use concoord_protocol::call::{CallId, SessionId};
 
 use super::*;
 
@@ -8,8 +8,8 @@ fn replica(number: u64) -> ReplicaId {
     ReplicaId(number)
 }
 
-fn step(sequence: u64) -> CallId {
-    CallId { session: SessionId(1), sequence }
+fn step(sequence: u64) -> StepId {
+    StepId::Call(CallId { session: SessionId(1), sequence })
 }
 
 /// A replica whose log has one call in each entry.

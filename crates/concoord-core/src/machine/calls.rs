@@ -1,0 +1,295 @@
+//! The way of a call that is to run: finds its class, checks its guard and its key, and passes it to
+//! its object or carries out its operation.
+
+use std::sync::Arc;
+
+use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal};
+use concoord_protocol::classes::ClassKind;
+use concoord_protocol::message::{HostedStep, MethodCall};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
+use concoord_protocol::version::Version;
+
+use super::applying::{Applying, outcome_of, raised};
+use super::catalog::{Catalog, FoundClass};
+use super::directory::ObjectId;
+use super::hosted_steps::HostedSteps;
+use super::objects::{Objects, logged_result_limit};
+use super::state::State;
+use super::{queries, upgrade_steps, version1, watch_calls};
+
+/// What a call asks for.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    /// A method of an object of this class.
+    Method(FoundClass<'a>),
+    /// An operation. Only one that concerns the whole cluster may have no class.
+    Operation(Operation, Option<FoundClass<'a>>),
+}
+
+impl Target<'_> {
+    fn is_read_only(self, method: &str) -> bool {
+        match self {
+            Self::Method(class) => class.interface.is_read_only(method),
+            Self::Operation(operation, _) => operation.is_read_only(),
+        }
+    }
+}
+
+/// Runs a call that its session has admitted.
+pub(super) fn run(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    call: Call,
+) {
+    let catalog = Arc::clone(&at.state.catalog);
+    let target = match admit(at.state, &catalog, objects, &call) {
+        Ok(target) => target,
+        Err(refusal) => return at.refuse(call.id(), refusal),
+    };
+    match target {
+        Target::Method(class) | Target::Operation(Operation::Create, Some(class))
+            if class.is_hosted() =>
+        {
+            host(at, steps, class, call);
+        }
+        // The log contains a read if that acknowledges replies. It must not create its object.
+        Target::Method(class) if !call.received.is_empty() && target.is_read_only(&call.method) => {
+            let limit = logged_result_limit(at.state.view.version);
+            at.finish(call.id(), objects.read(at.state, class.name(), &call, limit));
+        }
+        Target::Method(class) => objects.call(at, class.name(), &call),
+        Target::Operation(Operation::Create, Some(class)) => {
+            objects.create(at, class.name(), &call)
+        }
+        Target::Operation(operation, class) => {
+            let arguments = match Arguments::decode(&call.arguments) {
+                Ok(arguments) => arguments,
+                Err(error) => return at.refuse(call.id(), Refusal::Malformed(error.to_string())),
+            };
+            let result = match (operation, class) {
+                (Operation::Watch, Some(class)) => {
+                    return watch(at, objects, class, &call, &arguments);
+                }
+                (Operation::Upgrade, _) => {
+                    return upgrade_steps::begin(at, steps, objects.classes(), &call, &arguments);
+                }
+                (Operation::Remove, Some(class)) => remove(at, objects, steps, class, &call.object),
+                (Operation::Revoke, _) => revoke(at.state, &arguments),
+                _ if operation.must_bypass_log() => {
+                    Err(Exception::builtin("TypeError", "this read must bypass the log"))
+                }
+                _ => query(at.state, objects, (operation, class), &call.object, &arguments),
+            };
+            at.finish(call.id(), outcome_of(result));
+        }
+    }
+}
+
+/// Runs a call that only reads. Returns `None` if the worker must run it.
+pub(super) fn read(
+    state: &State,
+    objects: &Objects,
+    call: &Call,
+    limit: SizeLimit,
+) -> Option<Outcome> {
+    let target = check_guard(state, objects, call)
+        .and_then(|()| target(state, &state.catalog, objects, call));
+    Some(match target {
+        Err(refusal) => Outcome::Refused(refusal),
+        Ok(Target::Method(class)) if class.is_hosted() => return None,
+        Ok(Target::Method(class)) => objects.read(state, class.name(), call, limit),
+        Ok(Target::Operation(operation, class)) => match Arguments::decode(&call.arguments) {
+            Ok(arguments) => {
+                outcome_of(query(state, objects, (operation, class), &call.object, &arguments))
+            }
+            Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
+        },
+    })
+}
+
+/// Returns what a new call asks for, and records its key. A refused call does not use up its key.
+fn admit<'a>(
+    state: &mut State,
+    catalog: &'a Catalog,
+    objects: &Objects,
+    call: &Call,
+) -> Result<Target<'a>, Refusal> {
+    let target = target(state, catalog, objects, call);
+    let is_read_only = || target.as_ref().is_ok_and(|target| target.is_read_only(&call.method));
+    let Some(key) = call.idempotency_key.filter(|_| !is_read_only()) else {
+        return check_guard(state, objects, call).and(target);
+    };
+    // Look for the key before the guard is checked: the first call may have run while the fencing
+    // token was valid.
+    let client = state.client_name(call).to_owned();
+    state.idempotency_keys.check(&client, key, call, catalog)?;
+    let target = check_guard(state, objects, call).and(target)?;
+    state.idempotency_keys.record(&client, key, call, catalog, state.clock_ms);
+    Ok(target)
+}
+
+fn check_guard(state: &State, objects: &Objects, call: &Call) -> Result<(), Refusal> {
+    match &call.guard {
+        Some(guard) if !objects.guards(state, &guard.object, guard.token) => {
+            Err(Refusal::Fenced { object: guard.object.to_string(), token: guard.token })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn target<'a>(
+    state: &State,
+    catalog: &'a Catalog,
+    objects: &Objects,
+    call: &Call,
+) -> Result<Target<'a>, Refusal> {
+    let name = &call.object.class;
+    let class = catalog.find(name, objects.classes(), state.view.version);
+    match (Operation::of(&call.method), class) {
+        (Some(operation), _) if class.is_some() || name.is_empty() && !operation.needs_object() => {
+            Ok(Target::Operation(operation, class))
+        }
+        (_, None) => Err(catalog.refuse_unknown(name, objects.classes())),
+        // The program of this replica may have a method that the others lack.
+        (_, Some(class)) if class.kind == ClassKind::Embedded => {
+            check_method(class, &call.method).map(|()| Target::Method(class))
+        }
+        (_, Some(class)) => Ok(Target::Method(class)),
+    }
+}
+
+fn check_method(class: FoundClass<'_>, method: &str) -> Result<(), Refusal> {
+    if class.interface.method(method).is_some() {
+        return Ok(());
+    }
+    Err(Refusal::NoSuchMethod { class: class.interface.class_name().into(), method: method.into() })
+}
+
+/// Sends the worker a call, or a request to create an object. Only the worker knows whether an
+/// earlier attempt to create it has failed.
+fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, call: Call) {
+    let id = call.id();
+    let is_create = Operation::of(&call.method) == Some(Operation::Create);
+    let known = at.state.directory.find(class.name(), &call.object.name);
+    if is_create && is_permanent(at.state, known) {
+        return at.finish(id, version1::refuse_creation(&call));
+    }
+    // During an upgrade, either version may run the call, so the worker checks the method instead.
+    if !is_create
+        && at.state.upgrade.is_none()
+        && let Err(refusal) = check_method(class, &call.method)
+    {
+        return at.refuse(id, refusal);
+    }
+    at.state.step += 1;
+    if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
+        watch_calls::notify_call(at, object, &call);
+    }
+    // The worker creates the object, but the log decides whether there is room for its name.
+    if known.is_none()
+        && let Err(refusal) = at.state.directory.find_or_add(class.name(), &call.object.name)
+    {
+        return at.refuse(id, refusal);
+    }
+    at.state.sessions.start(id.session, id.sequence);
+    let call = method_call(id, class.name(), call);
+    steps.send(at, if is_create { HostedStep::Create(call) } else { HostedStep::Call(call) });
+}
+
+/// Returns a call as the worker gets it: with the present name of its class.
+pub(super) fn method_call(id: CallId, class: &str, call: Call) -> MethodCall {
+    let Call { thread, mut object, method, arguments, .. } = call;
+    if object.class != class {
+        object.class = class.into();
+    }
+    MethodCall { id, thread, object, method, arguments }
+}
+
+/// Whether this is the default object of version 1, which always exists.
+fn is_permanent(state: &State, object: Option<ObjectId>) -> bool {
+    object == Some(ObjectId::FIRST) && state.view.version < Version::V2
+}
+
+fn watch(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    class: FoundClass<'_>,
+    call: &Call,
+    arguments: &Arguments,
+) {
+    // A watch that began under version 1 may still end.
+    if at.state.view.version >= Version::V2
+        && !watch_calls::is_end(arguments)
+        && !objects.sends_changes(class.name())
+    {
+        let class = class.interface.class_name();
+        let words = format!("{class} sends no changes, so it can't be watched");
+        return at.finish(call.id(), raised(Exception::builtin("TypeError", words)));
+    }
+    match at.state.directory.find_or_add(class.name(), &call.object.name) {
+        Ok(object) => {
+            watch_calls::watch(at, object, call, arguments);
+            // The end of a watch may have been the last reason to keep the object.
+            objects.delete_if_initial(at.state, object);
+        }
+        Err(refusal) => at.refuse(call.id(), refusal),
+    }
+}
+
+/// Deletes an object. Returns whether it existed.
+fn remove(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    class: FoundClass<'_>,
+    name: &ObjectName,
+) -> Result<Value, Exception> {
+    let name = ObjectName { class: class.name().into(), name: name.name.clone() };
+    let Some(id) = at.state.find(&name) else { return Ok(Value::Bool(false)) };
+    if is_permanent(at.state, Some(id)) {
+        let words = "the object that the cluster was started with can't be removed";
+        return Err(Exception::builtin("ValueError", words));
+    }
+    if at.state.view.version < Version::V2 {
+        objects.remove(at, id, &version1::old_name(&name, &at.state.catalog.default_class));
+    } else {
+        objects.remove(at, id, &name);
+    }
+    if class.is_hosted() {
+        steps.send_internal(at, HostedStep::Remove(name));
+    }
+    Ok(Value::Bool(true))
+}
+
+/// Records a revocation.
+fn revoke(state: &mut State, arguments: &Arguments) -> Result<Value, Exception> {
+    let [Value::Str(name), Value::Int(operator_ms @ 0..)] = arguments.positional.as_slice() else {
+        return Err(Exception::builtin("TypeError", "a revocation needs a name and a time"));
+    };
+    // The operator's clock has dated the tokens, and may be ahead of the leader's.
+    let now_ms = state.time_ms.max(operator_ms.unsigned_abs());
+    let revoked_ms = state.revocations.entry(name.clone()).or_default();
+    *revoked_ms = now_ms.max(*revoked_ms);
+    Ok(Value::None)
+}
+
+/// Carries out an operation that only reads.
+fn query(
+    state: &State,
+    objects: &Objects,
+    operation: (Operation, Option<FoundClass<'_>>),
+    object: &ObjectName,
+    arguments: &Arguments,
+) -> Result<Value, Exception> {
+    match operation {
+        (Operation::Describe, Some(class)) => queries::describe(state, objects, class, object),
+        (Operation::ListObjects, _) => Ok(queries::names(state, arguments)),
+        (Operation::ListHeld, _) => Ok(queries::held(state, arguments)),
+        (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes())),
+        (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
+        (Operation::GetInterfaces, _) => Ok(queries::interfaces(state)),
+        (other, _) => unreachable!("{other:?} is no query"),
+    }
+}

@@ -1,0 +1,251 @@
+//! The steps of the worker: sends them, defers them during an upgrade, and records their results.
+//!
+//! These records may differ between replicas, since workers finish at different times. So no
+//! decision about a call depends on them.
+
+use std::collections::BTreeMap;
+
+use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::code::UpgradeError;
+use concoord_protocol::limits::DEFERRED_BYTES_MAX;
+use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
+use concoord_protocol::value::{Exception, Value};
+
+use super::answer_hash::AnswerHash;
+use super::applying::{Applying, Effect, outcome_of};
+use super::pending_upgrade::{PendingUpgrade, Unfinished};
+use super::session::CallStatus;
+use super::state::State;
+use crate::format::entry::{StepId, Times};
+
+/// Approximate memory of a step in the worker, besides its arguments.
+const STEP_BYTES: usize = 256;
+
+/// What this replica has asked of its worker.
+#[derive(Default)]
+pub(crate) struct HostedSteps {
+    /// The steps that the worker has not finished, by their number.
+    unfinished: BTreeMap<u64, Unfinished>,
+    /// Approximate memory of these steps.
+    bytes: usize,
+    /// The last number that was assigned to a step or a read.
+    last_number: u64,
+    /// The log time at which the next timer of the worker fires, as it reported last.
+    pub(super) due: Option<u64>,
+    ran_skipped_call: bool,
+}
+
+/// Sending steps.
+impl HostedSteps {
+    /// Sends the worker a step that no client waits for, if there is a worker.
+    pub(super) fn send_internal(&mut self, at: &mut Applying<'_>, step: HostedStep) {
+        if at.state.catalog.has_worker() {
+            at.state.step += 1;
+            self.send(at, step);
+        }
+    }
+
+    /// Sends the present step to the worker, or defers it while an upgrade is pending.
+    pub(super) fn send(&mut self, at: &mut Applying<'_>, mut step: HostedStep) {
+        let State { step: number, time_ms, clock_ms, .. } = *at.state;
+        let (id, bytes) = match step.call() {
+            Some(call) => (StepId::Call(call.id), call.arguments.len()),
+            None => (StepId::Internal(number), 0),
+        };
+        let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
+        let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
+        let Some(upgrade) = &mut at.state.upgrade else {
+            let number = self.add(unfinished);
+            return at.emit(Effect::Host(HostedCall { number, step }));
+        };
+        let name_bytes = step.object_mut().map_or(0, |object| object.name.len());
+        upgrade.deferred_bytes += bytes + name_bytes + STEP_BYTES;
+        upgrade.deferred.push((unfinished, Times { time_ms, clock_ms }, step));
+        if upgrade.deferred_bytes > DEFERRED_BYTES_MAX {
+            self.abort_upgrade(at, UpgradeError::TooManyCalls);
+        }
+    }
+
+    /// Aborts the pending upgrade, if there is one.
+    pub(super) fn abort_upgrade(&mut self, at: &mut Applying<'_>, error: UpgradeError) {
+        let Some(mut upgrade) = at.state.upgrade.take() else { return };
+        upgrade.deferred.retain(|(.., step)| !matches!(step, HostedStep::RemoveClass(_)));
+        at.emit(Effect::UpgradeAborted(error.clone()));
+        self.resume(at, upgrade, Err(error));
+    }
+
+    /// Answers the operator of an upgrade that has ended, and sends the steps that it has deferred.
+    pub(super) fn resume(
+        &mut self,
+        at: &mut Applying<'_>,
+        PendingUpgrade { call, deferred, .. }: PendingUpgrade,
+        result: Result<(), UpgradeError>,
+    ) {
+        answer_operator(at, call, result);
+        // Each step keeps the times of its original entry, so that no timer overtakes it. The
+        // divergence check counts its result under the entry that ends the upgrade.
+        for (unfinished, times, step) in deferred {
+            let number = self.add(Unfinished { index: at.index, ..unfinished });
+            at.emit(Effect::HostDeferred(unfinished.index, times, HostedCall { number, step }));
+        }
+        // Timers may have become due, and the migration may have set new ones.
+        self.send_internal(at, HostedStep::Wake);
+    }
+
+    /// Makes the worker skip a step. If it has finished the step, this replica has run what the
+    /// others skip.
+    pub(super) fn skip(&mut self, at: &mut Applying<'_>, id: StepId) {
+        if let Some((number, _)) = self.unfinished.iter().find(|(_, it)| it.id == id) {
+            at.emit(Effect::Skip(*number));
+        } else if self.status(at.state, id) == CallStatus::Ran {
+            self.ran_skipped_call = true;
+        }
+    }
+
+    fn add(&mut self, unfinished: Unfinished) -> u64 {
+        let last = self.unfinished.last_key_value();
+        debug_assert!(
+            last.is_none_or(|(_, last)| last.step < unfinished.step),
+            "steps stay in order"
+        );
+        let number = self.next_number();
+        self.bytes += unfinished.bytes + STEP_BYTES;
+        self.unfinished.insert(number, unfinished);
+        number
+    }
+
+    /// Assigns a number to a step or a read.
+    pub(super) const fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Forgets all steps, since a snapshot replaces their effects. `due` is when to ask the worker
+    /// for its timers.
+    pub(super) fn reset(&mut self, due: u64) {
+        *self = Self { last_number: self.last_number, due: Some(due), ..Self::default() };
+    }
+
+    /// See [`Machine::done`](super::Machine::done).
+    pub(super) fn done(
+        &mut self,
+        done: StepProgress,
+        state: &mut State,
+        mut captured: Option<&mut State>,
+    ) -> Option<(AnswerHash, Option<Effect>)> {
+        let number = done.number();
+        let Unfinished { index, id, bytes, cancels, .. } = *self.unfinished.get(&number)?;
+        let answer = AnswerHash::new(index, id, &done);
+        // The captured state is older than this answer, but the captured object contains its
+        // effect.
+        for state in std::iter::once(&mut *state).chain(captured.as_deref_mut()) {
+            state.answers = state.answers.wrapping_add(answer.hash);
+        }
+        // A step may end other calls before it ends itself.
+        if done.is_last() {
+            self.unfinished.remove(&number);
+            self.bytes -= bytes + STEP_BYTES;
+        }
+        // If an object has lost track of a parked call, the machine ends the call when it is
+        // cancelled.
+        let cancelled = cancels.filter(|it| state.sessions.is_parked(it.session, it.sequence));
+        let states = std::iter::once(state).chain(captured);
+        let effect = match (done, id) {
+            (StepProgress::Woken(_, call, outcome), _) => {
+                states.for_each(|state| state.record_parked_reply(call, &outcome));
+                Some(Effect::Replied(call, outcome))
+            }
+            (StepProgress::Ended(_, outcome), StepId::Call(call)) => {
+                states.for_each(|state| state.record_reply(call, &outcome));
+                Some(Effect::Replied(call, outcome))
+            }
+            (StepProgress::Parked(_), StepId::Call(call)) => {
+                states.for_each(|state| state.sessions.park_hosted(call.session, call.sequence));
+                Some(Effect::Parked(call))
+            }
+            (
+                StepProgress::Ended(_, Outcome::Refused(Refusal::ObjectCrashed)),
+                StepId::Internal(step),
+            ) => {
+                states.for_each(|state| state.skipped(step));
+                None
+            }
+            (StepProgress::Ended(..) | StepProgress::Parked(_), StepId::Internal(_)) => cancelled
+                .map(|call| {
+                    let outcome = Outcome::Refused(Refusal::Cancelled);
+                    states.for_each(|state| state.record_parked_reply(call, &outcome));
+                    Effect::Replied(call, outcome)
+                }),
+        };
+        Some((answer, effect))
+    }
+}
+
+/// The progress of the worker.
+impl HostedSteps {
+    /// Returns the number of the first unfinished step, and the last assigned number.
+    pub(crate) fn numbers(&self) -> (Option<u64>, u64) {
+        (self.unfinished.first_key_value().map(|(number, _)| *number), self.last_number)
+    }
+
+    /// Returns how many steps the worker has not finished.
+    pub(crate) fn count(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    /// Returns the approximate memory of these steps.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the id of the unfinished step with that number.
+    pub(crate) fn id_of(&self, number: u64) -> Option<StepId> {
+        self.unfinished.get(&number).map(|unfinished| unfinished.id)
+    }
+
+    /// Returns which step of the cluster has that number in the worker, if it is unfinished.
+    pub(crate) fn step_of(&self, number: u64) -> Option<u64> {
+        self.unfinished.get(&number).map(|unfinished| unfinished.step)
+    }
+
+    /// Returns the last entry up to which the worker has run all steps. `applied` is the last
+    /// applied entry.
+    pub(crate) fn finished(&self, applied: u64) -> u64 {
+        self.unfinished.first_key_value().map_or(applied, |(_, first)| first.index - 1)
+    }
+
+    /// Whether this replica has run a call that the others skip.
+    pub(crate) const fn ran_skipped_call(&self) -> bool {
+        self.ran_skipped_call
+    }
+
+    /// Returns how a step ended here.
+    pub(super) fn status(&self, state: &State, id: StepId) -> CallStatus {
+        if self.with_deferred(state).any(|unfinished| unfinished.id == id) {
+            return CallStatus::Unknown;
+        }
+        match id {
+            StepId::Call(call) => state.sessions.call_status(call.session, call.sequence),
+            StepId::Internal(step) => state.step_status(step),
+        }
+    }
+
+    /// Returns the unfinished steps: those in the worker, then the deferred ones.
+    pub(super) fn with_deferred<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = &'a Unfinished> {
+        let deferred = state.upgrade.iter().flat_map(|upgrade| &upgrade.deferred);
+        self.unfinished.values().chain(deferred.map(|(unfinished, ..)| unfinished))
+    }
+}
+
+/// Ends the call that has requested an upgrade.
+pub(super) fn answer_operator(
+    at: &mut Applying<'_>,
+    call: CallId,
+    result: Result<(), UpgradeError>,
+) {
+    let result = result.map_err(|error| Exception::builtin("RuntimeError", error.to_string()));
+    at.finish(call, outcome_of(result.map(|()| Value::None)));
+}

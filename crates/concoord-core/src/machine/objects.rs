@@ -1,0 +1,396 @@
+//! The objects that live in the replica's process, built-in and embedded: their steps, and the
+//! effects of these.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::interface::INIT;
+use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value};
+use concoord_protocol::version::Version;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::applying::{Applying, Effect, RESULT_LIMIT, outcome_of, raised};
+use super::directory::{Directory, ObjectId};
+use super::state::State;
+use super::waits::Due;
+use super::watch_calls;
+use crate::classes::{Class, Classes};
+use crate::error::{MissingClass, RestoreError};
+use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
+
+/// The objects of this replica, without the hosted ones. A parameter `class` is the present name of
+/// a class that the catalog has.
+pub(super) struct Objects {
+    classes: Classes,
+    instances: BTreeMap<ObjectId, Box<dyn Object>>,
+}
+
+/// The instances.
+impl Objects {
+    /// Starts with the first object of a cluster, if its class is in the registry.
+    pub(super) fn new(classes: Classes, default_class: &str) -> Self {
+        let first = classes.get(default_class).map(|class| (ObjectId::FIRST, class.create()));
+        Self { classes, instances: first.into_iter().collect() }
+    }
+
+    pub(super) const fn classes(&self) -> &Classes {
+        &self.classes
+    }
+
+    fn get(&self, id: Option<ObjectId>) -> Option<&dyn Object> {
+        self.instances.get(&id?).map(AsRef::as_ref)
+    }
+
+    /// Creates an object in its initial state; `None` if the class is a hosted one.
+    fn fresh(&self, class: &str) -> Option<Box<dyn Object>> {
+        self.classes.get(class).map(Class::create)
+    }
+
+    /// Describes an object. If it does not exist, describes a new one of that class.
+    pub(super) fn describe(&self, id: Option<ObjectId>, class: &str) -> Vec<(&'static str, Value)> {
+        let found = self.get(id).map(Object::describe);
+        found.or_else(|| Some(self.fresh(class)?.describe())).unwrap_or_default()
+    }
+
+    /// Whether objects of that class send changes. Those of hosted classes do.
+    pub(super) fn sends_changes(&self, class: &str) -> bool {
+        self.fresh(class).is_none_or(|object| object.sends_changes())
+    }
+
+    /// Whether the fencing token is valid: what was acquired with it is still held.
+    pub(super) fn guards(&self, state: &State, name: &ObjectName, token: u64) -> bool {
+        self.get(state.find(name)).is_some_and(|object| object.guards(token))
+    }
+
+    /// Encodes all objects.
+    pub(super) fn encode(&self) -> Vec<(ObjectId, Bytes)> {
+        self.instances.iter().map(|(id, object)| (*id, object.snapshot().into())).collect()
+    }
+
+    /// Replaces all objects by the encoded ones. After an error they are unchanged.
+    pub(super) fn restore(
+        &mut self,
+        encoded: Vec<(ObjectId, Bytes)>,
+        directory: &Directory,
+    ) -> Result<(), RestoreError> {
+        let mut instances = BTreeMap::new();
+        for (id, state) in encoded {
+            let class = &directory.name(id).ok_or(RestoreError::UnnamedObject)?.class;
+            let mut object = self.fresh(class).ok_or_else(|| MissingClass::Class(class.clone()))?;
+            object.restore(&state)?;
+            instances.insert(id, object);
+        }
+        self.instances = instances;
+        Ok(())
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        let objects = self.instances.iter();
+        objects.fold(0, |seed, (id, object)| xxh3_64_with_seed(&object.snapshot(), seed ^ id.0))
+    }
+
+    /// Deletes an object of any class with its name. The calls that are parked in this process raise
+    /// `ObjectRemovedError`, which shows `name`.
+    pub(super) fn remove(&mut self, at: &mut Applying<'_>, id: ObjectId, name: &ObjectName) {
+        // The object does not learn that these calls end: it would let others proceed in their
+        // place.
+        for parked in at.state.waits.at(id) {
+            at.state.waits.unpark(parked);
+            at.state.watches.unpark(id, parked);
+            let words = format!("{name} was removed");
+            let exception = Exception::of("concoord.exception", "ObjectRemovedError", words);
+            at.finish_parked(parked, raised(exception));
+        }
+        at.state.waits.remove(id);
+        at.state.watches.remove(id);
+        at.state.directory.remove(id);
+        self.instances.remove(&id);
+    }
+
+    /// Deletes an object in its initial state: the next call creates it again. An object stays if
+    /// it is watched, has parked calls or timers, or was created with arguments or with the cluster.
+    pub(super) fn delete_if_initial(&mut self, state: &mut State, id: ObjectId) {
+        let State { directory, waits, watches, .. } = &*state;
+        let is_initial = || match self.instances.get(&id) {
+            Some(object) => object.is_initial(),
+            // It was only watched, or it is a hosted one.
+            None => directory.name(id).is_some_and(|name| !state.catalog.code.has(&name.class)),
+        };
+        if id != ObjectId::FIRST
+            && is_initial()
+            && !directory.configured.contains(&id)
+            && watches.count(id) == 0
+            && waits.is_idle(id)
+        {
+            state.directory.remove(id);
+            self.instances.remove(&id);
+        }
+    }
+}
+
+/// Calls.
+impl Objects {
+    /// Runs a call. Creates its object if that does not exist.
+    pub(super) fn call(&mut self, at: &mut Applying<'_>, class: &str, call: &Call) {
+        self.run(at, class, call, &call.method);
+    }
+
+    /// Runs that method with the arguments of a call. Returns whether it has returned a result.
+    fn run(&mut self, at: &mut Applying<'_>, class: &str, call: &Call, method: &str) -> bool {
+        let id = call.id();
+        let object = match at.state.directory.find_or_add(class, &call.object.name) {
+            Ok(object) => object,
+            Err(refusal) => {
+                at.refuse(id, refusal);
+                return false;
+            }
+        };
+        self.instances.entry(object).or_insert_with(|| {
+            self.classes.get(class).expect("a replica that lacks a class stops").create()
+        });
+        // Only its own tokens concern the object.
+        let guard = call.guard.as_deref().filter(|it| at.state.find(&it.object) == Some(object));
+        let version = at.state.view.version;
+        let arguments = EncodedArguments::split(&call.arguments);
+        let made = self.step(at, object, (id, call.thread), |instance, context| {
+            context.guard = guard.map(|guard| guard.token);
+            arguments.as_ref().map(|arguments| {
+                let (interface, limit) = (instance.interface(), logged_result_limit(version));
+                instance.run(
+                    &BoundCall::encoded(interface, method, arguments, limit, version)?,
+                    context,
+                )
+            })
+        });
+        let (result, effects) = made.expect("the object was just created");
+        // An object with other arguments is not like a new one, even in its initial state.
+        if let (INIT, Ok(Ok(_)), Ok(arguments)) = (method, &result, &arguments) {
+            at.state.directory.configure(object, *arguments != EncodedArguments::default());
+        }
+        let outcome = match result {
+            Ok(Ok(Reply::Parked { until })) => {
+                self.park(at, object, (id, until), effects);
+                return false;
+            }
+            Ok(Ok(Reply::Value(value))) => outcome_of(Ok(value)),
+            Ok(Ok(Reply::Encoded(bytes))) => outcome_of(Ok(Output::Encoded(bytes))),
+            Ok(Err(exception)) => raised(exception),
+            Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
+        };
+        let has_returned = matches!(outcome, Outcome::Returned(_));
+        at.finish(id, outcome);
+        self.apply_effects(at, object, effects);
+        has_returned
+    }
+
+    fn park(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        (call, until): (CallId, Option<u64>),
+        effects: Vec<ObjectEffect>,
+    ) {
+        if at.state.sessions.park(call.session, call.sequence) {
+            let since = at.state.now();
+            at.state.waits.park(call, object, until, since);
+            at.emit(Effect::Parked(call));
+            self.apply_effects(at, object, effects);
+        } else {
+            self.apply_effects(at, object, effects);
+            // The object has queued the call, and must forget it.
+            self.give_up(at, object, call);
+            at.refuse(call, Refusal::TooManyCalls);
+        }
+    }
+
+    /// Creates an object with the arguments of a call, unless it exists.
+    pub(super) fn create(&mut self, at: &mut Applying<'_>, class: &str, call: &Call) {
+        // An object that is only watched has a name, but does not exist yet.
+        let known = at.state.directory.find(class, &call.object.name);
+        if let Some(object) = self.get(known) {
+            let outcome = match Arguments::decode(&call.arguments) {
+                Ok(arguments) => outcome_of(self.check_limit(object, &call.object, &arguments)),
+                Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
+            };
+            at.finish(call.id(), outcome);
+        } else if !self.run(at, class, call, INIT)
+            && let Some(id) = at.state.directory.find(class, &call.object.name)
+        {
+            // The arguments were refused, so the next attempt must find no object.
+            self.instances.remove(&id);
+            if known.is_none() {
+                at.state.directory.remove(id);
+            }
+        }
+    }
+
+    /// Checks that an existing object has the limit that these arguments would give a new one.
+    /// Returns False, which tells the client that the object existed.
+    ///
+    /// # Errors
+    /// `LimitError` if the limits differ, and any exception that the arguments themselves cause.
+    fn check_limit(
+        &self,
+        object: &dyn Object,
+        name: &ObjectName,
+        arguments: &Arguments,
+    ) -> Result<Value, Exception> {
+        let mut fresh = self.fresh(&object.interface().class).expect("the registry has created it");
+        let mut unused = Vec::new();
+        let mut context = Context::new(Step::default(), CallId::default(), 0, &mut unused);
+        // Only the class knows which limit the arguments mean.
+        fresh.apply(INIT, arguments, &mut context)?;
+        match (object.limit(), fresh.limit()) {
+            (Some((word, limit)), Some((_, wanted))) if limit != wanted => {
+                let words = format!("{name} was made with {word}={limit}, not {wanted}");
+                Err(Exception::of("concoord.exception", "LimitError", words))
+            }
+            _ => Ok(false.into()),
+        }
+    }
+
+    /// Runs a call that only reads. An object that does not exist gives the result of a new one,
+    /// and is not created.
+    pub(super) fn read(
+        &self,
+        state: &State,
+        class: &str,
+        call: &Call,
+        limit: SizeLimit,
+    ) -> Outcome {
+        let arguments = match EncodedArguments::split(&call.arguments) {
+            Ok(arguments) => arguments,
+            Err(error) => return Outcome::Refused(Refusal::Malformed(error.to_string())),
+        };
+        let read = |object: &dyn Object| {
+            let (interface, version) = (object.interface(), state.view.version);
+            object.query(&BoundCall::encoded(interface, &call.method, &arguments, limit, version)?)
+        };
+        outcome_of(match self.get(state.directory.find(class, &call.object.name)) {
+            Some(object) => read(object),
+            None => read(&*self.fresh(class).expect("a replica that lacks a class stops")),
+        })
+    }
+}
+
+/// Steps.
+impl Objects {
+    /// Runs a step of an object. Returns its result and effects, or `None` if the object does not
+    /// exist.
+    fn step<T>(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        (call, thread): (CallId, u64),
+        run: impl FnOnce(&mut dyn Object, &mut Context<'_>) -> T,
+    ) -> Option<(T, Vec<ObjectEffect>)> {
+        let step = at.next_step();
+        let instance = self.instances.get_mut(&object)?;
+        let mut effects = Vec::new();
+        let mut context = Context::new(step, call, thread, &mut effects);
+        context.is_watched = at.state.watches.count(object) > 0;
+        let made = run(instance.as_mut(), &mut context);
+        at.state.step = context.last_step();
+        Some((made, effects))
+    }
+
+    /// Runs a step that has no result.
+    fn step_without_reply(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        call: CallId,
+        step: impl FnOnce(&mut dyn Object, &mut Context<'_>),
+    ) {
+        if let Some(((), effects)) = self.step(at, object, (call, 0), step) {
+            self.apply_effects(at, object, effects);
+        }
+    }
+
+    /// Applies the effects of a step. Then deletes the object if it is in its initial state again.
+    fn apply_effects(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        effects: Vec<ObjectEffect>,
+    ) {
+        for effect in effects {
+            match effect {
+                ObjectEffect::Answer(call, result) => {
+                    // If a call was refused because its session has too many parked calls, it was
+                    // never parked.
+                    if at.state.waits.unpark(call).is_some() {
+                        at.finish_parked(call, outcome_of(result));
+                    }
+                }
+                ObjectEffect::Hold(session) => {
+                    let since = at.state.now();
+                    at.state.waits.hold(session, object, since);
+                }
+                ObjectEffect::Free(session) => at.state.waits.free(session, object),
+                ObjectEffect::SetTimer(timer, due) => at.state.waits.set_timer(object, timer, due),
+                ObjectEffect::CancelTimer(timer) => at.state.waits.cancel_timer(object, timer),
+                ObjectEffect::Notify(change) => watch_calls::notify(at, object, &change),
+            }
+        }
+        self.delete_if_initial(at.state, object);
+    }
+
+    /// Fires all timers and ends all waits that are due at the present log time, in order.
+    pub(super) fn fire_due(&mut self, at: &mut Applying<'_>) {
+        while let Some(due) = at.state.waits.take_due(at.state.clock_ms) {
+            match due {
+                Due::Timer(object, timer) => {
+                    let call = CallId::default();
+                    self.step_without_reply(at, object, call, |instance, context| {
+                        instance.timer_fired(timer, context);
+                    });
+                }
+                Due::Deadline(call) => {
+                    let Some(object) = at.state.waits.unpark(call) else { continue };
+                    let made = self.step(at, object, (call, 0), |instance, context| {
+                        instance.timed_out(call, context)
+                    });
+                    let Some((result, effects)) = made else { continue };
+                    at.finish_parked(call, outcome_of(result));
+                    self.apply_effects(at, object, effects);
+                }
+            }
+        }
+    }
+
+    /// Ends the wait of a parked call, if it still waits.
+    pub(super) fn unpark(&mut self, at: &mut Applying<'_>, call: CallId) {
+        if let Some(object) = at.state.waits.unpark(call)
+            && !at.state.watches.unpark(object, call)
+        {
+            self.give_up(at, object, call);
+        }
+    }
+
+    /// Tells an object that a parked call no longer waits.
+    fn give_up(&mut self, at: &mut Applying<'_>, object: ObjectId, call: CallId) {
+        self.step_without_reply(at, object, call, |instance, context| {
+            instance.cancelled(call, context);
+        });
+    }
+
+    /// Makes an object release what a session holds, since the session has ended.
+    pub(super) fn release_session(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        session: SessionId,
+    ) {
+        let call = CallId { session, sequence: 0 };
+        self.step_without_reply(at, object, call, |instance, context| {
+            instance.lost(session, context);
+        });
+    }
+}
+
+/// Returns the limit for results of calls in the log. In version 1 their error has the exact size.
+pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
+    if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
+}

@@ -1,0 +1,180 @@
+//! The operations that list and describe classes and objects.
+//!
+//! The state knows the holders and waiters of each object: an object registers each session that
+//! holds something, and each call that waits. So the classes need no code to show them.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use concoord_protocol::call::{ObjectName, SessionId};
+use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
+use concoord_protocol::code::Code;
+use concoord_protocol::value::{Arguments, Exception, Value};
+
+use super::catalog::FoundClass;
+use super::directory::ObjectId;
+use super::objects::Objects;
+use super::state::State;
+use super::waits::Since;
+use crate::classes::Classes;
+
+/// Maximum names in one reply.
+const NAMES_MAX: usize = 1000;
+
+/// Maximum listed holders of one object, and maximum listed waiters.
+const LISTED_MAX: usize = 100;
+
+/// Maximum objects in one reply.
+const OBJECTS_LISTED_MAX: usize = 50;
+
+/// The sessions that hold an object and those that wait for it, each since when.
+#[derive(Default)]
+struct Parties {
+    holders: Vec<(Since, SessionId)>,
+    waiters: Vec<(Since, SessionId)>,
+}
+
+/// Lists the classes.
+pub(super) fn classes(state: &State, classes: &Classes) -> Value {
+    let catalog = &state.catalog;
+    let built_in = classes.iter().filter(|class| class.is_built_in_at(state.view.version));
+    let built_in =
+        built_in.map(|it| FoundClass { kind: ClassKind::BuiltIn, interface: it.interface() });
+    let summaries = catalog.own_classes().chain(built_in).map(|class| ClassSummary {
+        name: class.name().into(),
+        kind: class.kind,
+        objects: state.directory.count(class.name()) as u64,
+        former_names: catalog.former_names(class.name()).map(Into::into).collect(),
+    });
+    let registered = classes.embedded().filter(|interface| !catalog.embedded.contains(interface));
+    let list = ClassList {
+        classes: summaries.collect(),
+        default_class: catalog.default_class.clone(),
+        registered: registered.cloned().collect(),
+    };
+    list.to_value()
+}
+
+/// Returns the interfaces of the classes that are not built-in.
+pub(super) fn interfaces(state: &State) -> Value {
+    let interfaces = state.catalog.own_classes().map(|class| class.interface.clone()).collect();
+    Code { interfaces, ..Code::default() }.to_value()
+}
+
+/// Lists names, those of the default class first. The first argument selects a class. The second one
+/// is the last pair of the previous reply.
+pub(super) fn names(state: &State, arguments: &Arguments) -> Value {
+    let State { catalog, directory, .. } = state;
+    let selected = Some(text(arguments.positional.first())).filter(|class| !class.is_empty());
+    let after = match arguments.positional.get(1) {
+        Some(Value::List(pair) | Value::Tuple(pair)) => {
+            Some((catalog.resolve(text(pair.first())), text(pair.get(1))))
+        }
+        _ => None,
+    };
+    let rank = |class| (class != catalog.default_class, class);
+    let mut classes: Vec<&str> = directory.classes().collect();
+    classes.retain(|class| {
+        selected.is_none_or(|selected| catalog.resolve(selected) == *class)
+            && after.is_none_or(|(last, _)| rank(last) <= rank(class))
+    });
+    classes.sort_by_key(|class| rank(class));
+    let pairs = classes.into_iter().flat_map(|class| {
+        let last = after.filter(|(last, _)| *last == class).map(|(_, name)| name);
+        let names = directory.of_class(class, last.map_or(Bound::Unbounded, Bound::Excluded));
+        names.map(move |(name, _)| Value::Tuple(vec![class.into(), name.into()]))
+    });
+    Value::List(pairs.take(NAMES_MAX).collect())
+}
+
+/// Describes an object of that class, with its holders and waiters.
+pub(super) fn describe(
+    state: &State,
+    objects: &Objects,
+    class: FoundClass<'_>,
+    name: &ObjectName,
+) -> Result<Value, Exception> {
+    let id = state.directory.find(class.name(), &name.name);
+    if id.is_none() && class.is_hosted() {
+        return Err(Exception::builtin("LookupError", format!("there is no {name}")));
+    }
+    let mut fields = vec![
+        ("class", Value::from(class.name())),
+        ("name", Value::from(name.name.as_str())),
+        ("parked", Value::from(id.map_or(0, |id| state.waits.at(id).len()))),
+        ("watchers", Value::from(id.map_or(0, |id| state.watches.count(id)))),
+    ];
+    fields.extend(objects.describe(id, class.name()));
+    let parties = id.and_then(|id| parties(state, |object| object == id).remove(&id));
+    fields.extend(describe_parties(state, parties.unwrap_or_default()));
+    Ok(as_dict(fields))
+}
+
+/// The objects that are held or waited for, from the first one after the number in the
+/// argument.
+pub(super) fn held(state: &State, arguments: &Arguments) -> Value {
+    let after = match arguments.positional.first() {
+        Some(Value::Int(after)) => u64::try_from(*after).ok(),
+        _ => None,
+    };
+    let all = parties(state, |object| after.is_none_or(|after| object.0 > after));
+    let described = all.into_iter().take(OBJECTS_LISTED_MAX).map(|(id, parties)| {
+        let name = state.directory.name(id).cloned().unwrap_or_default();
+        let fields = [("class", Value::Str(name.class)), ("name", Value::Str(name.name))];
+        let waiting = ("waiting", parties.waiters.len().into());
+        let fields = fields.into_iter().chain([("id", id.0.into()), waiting]);
+        as_dict(fields.chain(describe_parties(state, parties)))
+    });
+    Value::List(described.collect())
+}
+
+/// The holders and waiters of each `wanted` object.
+fn parties(state: &State, wanted: impl Fn(ObjectId) -> bool) -> BTreeMap<ObjectId, Parties> {
+    let mut all = BTreeMap::<ObjectId, Parties>::new();
+    for (object, session, since) in state.waits.holders().filter(|it| wanted(it.0)) {
+        all.entry(object).or_default().holders.push((since, session));
+    }
+    for (object, call, since) in state.waits.waiters().filter(|it| wanted(it.0)) {
+        if !state.watches.is_waiting(object, call) {
+            all.entry(object).or_default().waiters.push((since, call.session));
+        }
+    }
+    all
+}
+
+/// Holders and waiters as lists of dicts, each in the order of arrival.
+fn describe_parties(state: &State, parties: Parties) -> [(&'static str, Value); 2] {
+    [
+        ("holders", describe_all(state, parties.holders)),
+        ("waiters", describe_all(state, parties.waiters)),
+    ]
+}
+
+fn describe_all(state: &State, mut sessions: Vec<(Since, SessionId)>) -> Value {
+    sessions.sort();
+    let listed = sessions.into_iter().take(LISTED_MAX);
+    Value::List(listed.map(|(since, session)| describe_party(state, session, since)).collect())
+}
+
+fn describe_party(state: &State, session: SessionId, since: Since) -> Value {
+    let origin = state.sessions.origin(session).cloned().unwrap_or_default();
+    let address = origin.address.map(|address| Value::Str(address.to_string()));
+    as_dict([
+        ("host", Value::Str(origin.host)),
+        ("process", u64::from(origin.process).into()),
+        ("program", Value::Str(origin.program)),
+        ("address", address.unwrap_or(Value::None)),
+        ("session", session.0.into()),
+        ("since", Value::Float(since.time_ms as f64 / 1000.0)),
+    ])
+}
+
+/// A dict with these keys.
+fn as_dict(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
+    Value::Map(fields.into_iter().map(|(word, value)| (Value::from(word), value)).collect())
+}
+
+/// Returns the str in an argument; an empty one for any other value.
+fn text(value: Option<&Value>) -> &str {
+    if let Some(Value::Str(text)) = value { text } else { "" }
+}

@@ -1,0 +1,300 @@
+//! Upgrades that add, rename and remove classes.
+
+use std::sync::LazyLock;
+
+use concoord_protocol::call::IdempotencyKey;
+use concoord_protocol::classes::{ClassChanges, ClassList};
+use concoord_protocol::value::Exception;
+use serde::{Deserialize, Serialize};
+
+use super::*;
+use crate::object::{BoundCall, Context, Object, Output, Reply};
+
+/// An embedded class. Its program has one method more than `tally(1)`.
+#[derive(Default, Serialize, Deserialize)]
+struct Tally(i64);
+
+fn tally(methods: usize) -> Interface {
+    let all = ["add(self) -> int", "more(self) -> int"].map(|it| Method::declared(it, false));
+    Interface { class: "a.Tally".into(), methods: all[..methods].into(), ..Interface::default() }
+}
+
+impl Object for Tally {
+    fn interface(&self) -> &'static Interface {
+        static INTERFACE: LazyLock<Interface> = LazyLock::new(|| tally(2));
+        &INTERFACE
+    }
+
+    fn call(&mut self, _: &BoundCall<'_>, _: &mut Context<'_>) -> Result<Reply, Exception> {
+        self.0 += 1;
+        Ok(Value::Int(self.0).into())
+    }
+
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        Err(call.not_implemented())
+    }
+}
+
+/// A machine whose program has `Tally`, in a cluster that lacks it.
+fn with_tally() -> Machine {
+    let classes = builtin::classes().with(Tally::default);
+    Machine { objects: Objects::new(classes, builtin::counter::CLASS), ..machine() }
+}
+
+fn object(class: &str, name: &str) -> ObjectName {
+    ObjectName { class: class.into(), name: name.into() }
+}
+
+fn renaming(old: &str, new: &str) -> ClassChanges {
+    ClassChanges { renamed: [(old.into(), new.into())].into(), ..ClassChanges::default() }
+}
+
+fn removing(class: &str, deletes_objects: bool) -> ClassChanges {
+    ClassChanges { removed: [class.into()].into(), deletes_objects, ..ClassChanges::default() }
+}
+
+fn embedding(interface: Interface) -> ClassChanges {
+    ClassChanges { embedded: vec![interface], ..ClassChanges::default() }
+}
+
+impl Harness {
+    /// Requests an upgrade to these hosted classes.
+    fn request(&mut self, classes: &[&str], changes: ClassChanges) {
+        let model = hosting().code().interfaces[0].clone();
+        let interfaces =
+            classes.iter().map(|it| Interface { class: (*it).into(), ..model.clone() });
+        let mut code = Code { interfaces: interfaces.collect(), ..Code::default() };
+        if !self.machine.code().interfaces.is_empty() {
+            code.fingerprint = Fingerprint::new([("Python".into(), "3".into())].into()).unwrap();
+        }
+        let arguments = UpgradeRequest { code, timeout: Duration::MAX, changes }.to_arguments();
+        let method = Operation::Upgrade.method();
+        self.call_with(3, self.index, &ObjectName::default(), method, arguments.positional);
+    }
+
+    fn decide(&mut self, result: Result<(), UpgradeError>) {
+        let id = self.machine.pending_upgrade().expect("the request was accepted").id;
+        self.apply(Command::EndUpgrade(id, result));
+    }
+
+    fn change(&mut self, classes: &[&str], changes: ClassChanges) {
+        self.request(classes, changes);
+        self.decide(Ok(()));
+        assert_eq!(self.replies().last().unwrap().2, returned(Value::None));
+    }
+
+    fn assert_refused(&self, error: &UpgradeError) {
+        let expected = applying::raised(Exception::builtin("RuntimeError", error.to_string()));
+        assert_eq!(self.replies()[0].2, expected, "{error}");
+        assert!(self.machine.pending_upgrade().is_none());
+    }
+
+    /// Returns the steps that the last entry has sent to the worker, deferred or not.
+    fn steps(&self) -> Vec<HostedStep> {
+        let step = |effect: &Effect| {
+            let (Effect::Host(call) | Effect::HostDeferred(.., call)) = effect else { return None };
+            Some(call.step.clone())
+        };
+        self.effects.iter().filter_map(step).collect()
+    }
+
+    fn class_list(&self) -> ClassList {
+        let method = Operation::ListClasses.method().into();
+        let read = Call { session: SessionId(1), method, ..Call::default() };
+        let Some(Outcome::Returned(bytes)) = self.machine.read(&read) else { panic!("no list") };
+        ClassList::from_value(&Value::decode(&bytes).unwrap()).unwrap()
+    }
+}
+
+#[test]
+fn cluster_without_worker_gains_a_class_and_loses_it_again() {
+    let mut harness = Harness::new();
+    harness.call(1, 1, &object("a.New", "x"), "work");
+    let Outcome::Refused(refusal) = &harness.replies()[0].2 else { panic!("it has run") };
+    assert!(refusal.to_string().contains("`concoord upgrade a.New`"), "{refusal}");
+
+    harness.change(&["a.New"], ClassChanges::default());
+    harness.call(1, 2, &object("a.New", "x"), "work");
+    assert_eq!(harness.steps()[0].object(), Some(&object("a.New", "x")));
+
+    harness.change(&[], removing("a.New", true));
+    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.New".into()), HostedStep::Wake]);
+    harness.request(&[], ClassChanges::default());
+    harness.apply(Command::Close(SessionId(2)));
+    harness.decide(Ok(()));
+    assert!(!harness.machine.has_worker() && harness.steps().is_empty());
+    assert_eq!(harness.machine.due(), None);
+}
+
+#[test]
+fn renamed_class_keeps_its_objects_its_deferred_calls_and_its_old_names() {
+    let mut harness = Harness::of(hosting);
+    harness.call(1, 1, &object("a.First", "x"), "work");
+    let id = harness.machine.state.find(&object("a.First", "x"));
+    harness.request(&["b.One", "a.Second"], renaming("a.First", "b.One"));
+    harness.call(1, 2, &object("a.First", "x"), "work");
+    harness.decide(Ok(()));
+    assert_eq!(harness.steps()[0].object(), Some(&object("b.One", "x")));
+
+    harness.change(&["c.Uno", "a.Second"], renaming("b.One", "c.Uno"));
+    for (sequence, class) in (3..).zip(["", "a.First", "b.One", "c.Uno"]) {
+        harness.call(1, sequence, &object(class, "x"), "work");
+        assert_eq!(harness.steps()[0].object(), Some(&object("c.Uno", "x")));
+        assert_eq!(harness.machine.state.find(&object(class, "x")), id);
+    }
+    let ClassList { classes, default_class, .. } = harness.class_list();
+    assert_eq!((default_class.as_str(), classes[0].objects), ("c.Uno", 2));
+    assert_eq!(classes[0].former_names, ["a.First", "b.One"]);
+
+    // The command may be repeated, and undone.
+    harness.request(&["c.Uno", "a.Second"], renaming("b.One", "c.Uno"));
+    assert_eq!(harness.replies()[0].2, returned(Value::None));
+    harness.change(&["a.First", "a.Second"], renaming("c.Uno", "a.First"));
+    assert_eq!(harness.class_list().classes[0].former_names, ["b.One", "c.Uno"]);
+}
+
+#[test]
+fn idempotency_key_holds_across_a_rename() {
+    let mut harness = Harness::of(hosting);
+    let keyed = |session, class| {
+        Command::Call(Call {
+            session: SessionId(session),
+            sequence: 1,
+            object: object(class, "x"),
+            method: "work".into(),
+            idempotency_key: Some(IdempotencyKey::new("k")),
+            ..Call::default()
+        })
+    };
+    harness.apply(keyed(1, "a.Second"));
+    harness.change(&["a.First", "b.Two"], renaming("a.Second", "b.Two"));
+    harness.apply(keyed(2, "b.Two"));
+    assert_eq!(harness.replies()[0].2, Outcome::Refused(Refusal::Repeated));
+}
+
+#[test]
+fn class_with_objects_is_removed_only_on_request() {
+    let mut harness = Harness::of(hosting);
+    let has_one = UpgradeError::HasObjects("a.Second".into(), 1);
+    // An object that appears during the upgrade counts, too.
+    harness.request(&["a.First"], removing("a.Second", false));
+    harness.call(1, 1, &object("a.Second", "x"), "work");
+    harness.decide(Ok(()));
+    harness.assert_refused(&has_one);
+    assert!(matches!(harness.steps()[..], [HostedStep::Call(_), HostedStep::Wake]));
+    harness.request(&["a.First"], removing("a.Second", false));
+    harness.assert_refused(&has_one);
+
+    // A watcher and a deferred call learn that the class has gone.
+    let watch = Operation::Watch.method();
+    harness.call(2, 1, &object("a.Second", "w"), watch);
+    harness.call_with(2, 2, &object("a.Second", "w"), watch, vec![Value::Int(1000)]);
+    harness.request(&["a.First"], removing("a.Second", true));
+    harness.call(1, 2, &object("a.Second", "y"), "work");
+    harness.decide(Ok(()));
+    assert!(matches!(
+        harness.replies()[..],
+        [
+            (2, 2, Outcome::Raised(_)),
+            (1, 2, Outcome::Refused(Refusal::NoSuchObject(_))),
+            (3, _, Outcome::Returned(_))
+        ]
+    ));
+    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.Second".into()), HostedStep::Wake]);
+    assert_eq!(harness.machine.state.directory.count("a.Second"), 0);
+}
+
+#[test]
+fn cluster_is_managed_without_a_default_class() {
+    let mut harness = Harness::of(hosting);
+    harness.change(&["a.Second"], removing("a.First", true));
+    harness.call(1, 1, &ObjectName::default(), "work");
+    assert!(matches!(harness.replies()[0].2, Outcome::Refused(Refusal::NoSuchObject(_))));
+    assert_eq!(harness.class_list().default_class, "");
+    harness.change(&["a.Second", "a.First"], ClassChanges::default());
+}
+
+#[test]
+fn request_that_loses_a_class_or_confuses_names_is_refused() {
+    let mut harness = Harness::of(hosting);
+    harness.change(&["a.First", "b.Two"], renaming("a.Second", "b.Two"));
+    let none = ClassChanges::default;
+    let former = UpgradeError::FormerName { name: "a.Second".into(), class: "b.Two".into() };
+    for (classes, changes, error) in [
+        (&["a.First"][..], none(), UpgradeError::ClassLost("b.Two".into())),
+        (&["a.First", "b.Two", "a.Second"], none(), former),
+        (&["a.First", "b.Two", LOCK], none(), UpgradeError::NameInUse(LOCK.into())),
+        (&["b.Two"], renaming("a.First", "b.Two"), UpgradeError::NameInUse("b.Two".into())),
+        (&["a.First", "b.Two"], removing(LOCK, true), UpgradeError::NotRemovable(LOCK.into())),
+        (&["a.First", "b.Two"], removing("b.Two", true), UpgradeError::InvalidRequest),
+        (
+            &["a.First", "b.Two", "b.L"],
+            renaming(LOCK, "b.L"),
+            UpgradeError::NotRenamable(LOCK.into()),
+        ),
+    ] {
+        harness.request(classes, changes);
+        harness.assert_refused(&error);
+    }
+    harness.change(&["a.First", "b.Two", "a.Second"], removing("a.Second", false));
+}
+
+#[test]
+fn version_1_changes_no_class_and_keeps_its_default_object() {
+    let mut harness = Harness::of(hosting);
+    harness.machine.state.view.version = Version::V1;
+    harness.request(&["a.First", "a.Second", "a.Third"], ClassChanges::default());
+    harness.assert_refused(&UpgradeError::InvalidRequest);
+    harness.call(1, 1, &ObjectName::default(), Operation::Remove.method());
+    assert!(matches!(harness.replies()[0].2, Outcome::Raised(_)));
+
+    // Each kind of deferred step survives the old format.
+    harness.call(1, 2, &object("", "x"), "wait");
+    harness.request(&["a.First", "a.Second"], ClassChanges::default());
+    harness.call(1, 3, &object("", "y"), Operation::Create.method());
+    harness.call(1, 4, &object("a.Second", ""), "work");
+    harness.call(1, 5, &object("", "x"), Operation::Remove.method());
+    harness.apply(Command::Cancel(CallId { session: SessionId(1), sequence: 2 }));
+    harness.apply(Command::Close(SessionId(2)));
+    harness.apply(Command::Wake);
+    let (decoded, _) = State::decode(&harness.machine.capture().encode(), "").unwrap();
+    assert_eq!(decoded.upgrade.as_ref().unwrap().deferred.len(), 6);
+    assert_eq!(decoded, harness.machine.state);
+
+    harness.decide(Ok(()));
+    harness.machine.state.view.version = Version::V2;
+    harness.call(1, 6, &ObjectName::default(), Operation::Remove.method());
+    assert_eq!(harness.steps(), [HostedStep::Remove(object("a.First", ""))]);
+}
+
+#[test]
+fn embedded_class_has_only_the_methods_that_the_cluster_knows() {
+    let mut harness = Harness::of(with_tally);
+    let name = object("a.Tally", "x");
+    assert_eq!(harness.class_list().registered, [tally(2)]);
+    harness.call(1, 1, &name, "add");
+    assert!(matches!(harness.replies()[0].2, Outcome::Refused(Refusal::NoSuchObject(_))));
+    harness.change(&[], embedding(tally(1)));
+    harness.call(1, 2, &name, "more");
+    assert!(matches!(harness.replies()[0].2, Outcome::Refused(Refusal::NoSuchMethod { .. })));
+    harness.change(&[], embedding(tally(2)));
+    harness.call(1, 3, &name, "more");
+    assert_eq!(harness.replies()[0].2, returned(Value::Int(1)));
+    assert_eq!(harness.class_list().registered, []);
+
+    let state = harness.machine.capture().encode();
+    let restored = machine().restore(&Snapshot { index: 9, term: 1, state, object: None });
+    assert_eq!(restored, Err(MissingClass::Class("a.Tally".into()).into()));
+
+    harness.change(&[], removing("a.Tally", true));
+    assert_eq!(harness.machine.capture().objects.len(), 1);
+}
+
+#[test]
+fn replica_stops_at_the_commit_of_a_class_that_it_lacks() {
+    let mut harness = Harness::new();
+    harness.request(&[], embedding(tally(1)));
+    let commit = Command::EndUpgrade(harness.machine.pending_upgrade().unwrap().id, Ok(()));
+    let applied = harness.machine.apply(9, commit, &mut |_| panic!("nothing may follow"));
+    assert_eq!(applied, Err(MissingClass::Class("a.Tally".into())));
+}

@@ -1,0 +1,145 @@
+//! What an upgrade does to the state at its beginning and at its commit. The module
+//! [`upgrades`](crate::replica::upgrades) describes the protocol between the two.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use concoord_protocol::call::{Call, ObjectName};
+use concoord_protocol::classes::UpgradeRequest;
+use concoord_protocol::code::{Migration, UpgradeError};
+use concoord_protocol::message::HostedStep;
+use concoord_protocol::value::Arguments;
+use concoord_protocol::version::Version;
+
+use super::applying::{Applying, Effect};
+use super::catalog::{Catalog, check_registered};
+use super::hosted_steps::{HostedSteps, answer_operator};
+use super::objects::Objects;
+use super::pending_upgrade::PendingUpgrade;
+use super::state::State;
+use super::version1;
+use crate::classes::Classes;
+use crate::error::MissingClass;
+
+/// Applies an operator's request.
+pub(super) fn begin(
+    at: &mut Applying<'_>,
+    steps: &mut HostedSteps,
+    classes: &Classes,
+    call: &Call,
+    arguments: &Arguments,
+) {
+    let mut migration = match check_request(at.state, classes, arguments) {
+        Ok(Some(migration)) => migration,
+        // An operator may repeat the command. The migration must not run twice.
+        Ok(None) => return answer_operator(at, call.id(), Ok(())),
+        Err(error) => return answer_operator(at, call.id(), Err(error)),
+    };
+    at.state.step += 1;
+    migration.id.0 = at.state.step;
+    let mut removed = migration.changes.removed.clone();
+    removed.retain(|class| at.state.catalog.code.has(class));
+    at.state.sessions.start(call.session, call.sequence);
+    at.state.upgrade = Some(PendingUpgrade {
+        migration,
+        call: call.id(),
+        deferred: Vec::new(),
+        deferred_bytes: 0,
+    });
+    // These are the first steps of the new worker. An abort drops them.
+    for class in removed {
+        if at.state.upgrade.is_some() {
+            steps.send_internal(at, HostedStep::RemoveClass(class));
+        }
+    }
+}
+
+/// Returns the migration for a request; `None` if it would change nothing.
+fn check_request(
+    state: &State,
+    classes: &Classes,
+    arguments: &Arguments,
+) -> Result<Option<Migration>, UpgradeError> {
+    let catalog = &state.catalog;
+    if state.upgrade.is_some() {
+        return Err(UpgradeError::InProgress);
+    }
+    let request = UpgradeRequest::from_arguments(arguments)
+        .filter(|it| state.view.version >= Version::V2 || version1::may_upgrade(catalog, it));
+    let UpgradeRequest { code, timeout, mut changes } =
+        request.ok_or(UpgradeError::InvalidRequest)?;
+    changes.renamed.retain(|old, new| catalog.resolve(old) != new);
+    let is_same =
+        code.fingerprint == catalog.code.fingerprint && code.classes() == catalog.code.classes();
+    let code = if is_same { Arc::clone(&catalog.code) } else { Arc::new(code) };
+    let migration = Migration { changes, ..state.migration_to(code, timeout) };
+    let next = next_catalog(state, classes, &migration)?;
+    Ok((next != **catalog).then_some(migration))
+}
+
+/// Returns the catalog after that migration, if no object would be deleted by accident.
+fn next_catalog(
+    state: &State,
+    classes: &Classes,
+    Migration { code, changes, .. }: &Migration,
+) -> Result<Catalog, UpgradeError> {
+    let version = state.view.version;
+    let is_built_in = |name: &str| classes.get(name).is_some_and(|it| it.is_built_in_at(version));
+    let next = state.catalog.changed(code, changes, is_built_in)?;
+    for class in changes.removed.iter().filter(|_| !changes.deletes_objects) {
+        if let count @ 1.. = state.directory.count(class) as u64 {
+            return Err(UpgradeError::HasObjects(class.clone(), count));
+        }
+    }
+    Ok(next)
+}
+
+/// Commits the pending upgrade. Aborts it if calls have meanwhile created objects that must not be
+/// deleted.
+///
+/// # Errors
+/// If this replica lacks a class that the cluster has from now on. It must stop.
+pub(super) fn commit(
+    at: &mut Applying<'_>,
+    steps: &mut HostedSteps,
+    objects: &mut Objects,
+) -> Result<(), MissingClass> {
+    let pending = at.state.upgrade.as_ref().expect("only a pending upgrade is committed");
+    let next = match next_catalog(at.state, objects.classes(), &pending.migration) {
+        Ok(next) => next,
+        Err(error) => {
+            steps.abort_upgrade(at, error);
+            return Ok(());
+        }
+    };
+    check_registered(&next.embedded, objects.classes())?;
+    let mut upgrade = at.state.upgrade.take().expect("it was just checked");
+    let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
+    at.state.catalog = Arc::new(next);
+    at.emit(Effect::Upgraded(new_code));
+
+    let changes = std::mem::take(&mut upgrade.migration.changes);
+    for class in &changes.removed {
+        let of_class = at.state.directory.of_class(class, Bound::Unbounded);
+        for (name, id) in of_class.map(|(name, id)| (name.to_owned(), id)).collect::<Vec<_>>() {
+            objects.remove(at, id, &ObjectName { class: class.clone(), name });
+        }
+    }
+    for (old, new) in &changes.renamed {
+        at.state.directory.rename(old, new);
+    }
+    upgrade.deferred.retain_mut(|(.., step)| {
+        let call = step.call().map(|call| call.id);
+        let Some(object) = step.object_mut() else { return at.state.catalog.has_worker() };
+        if changes.removed.contains(&object.class) {
+            if let Some(call) = call {
+                at.refuse(call, at.state.catalog.refuse_unknown(&object.class, objects.classes()));
+            }
+            return false;
+        }
+        object.class = at.state.catalog.resolve(&object.class).into();
+        true
+    });
+    steps.resume(at, upgrade, Ok(()));
+    Ok(())
+}
