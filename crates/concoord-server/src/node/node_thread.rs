@@ -130,7 +130,7 @@ impl Node {
     /// Waits until the node has ended.
     ///
     /// # Errors
-    /// Why it has ended, unless it was stopped.
+    /// Why it has ended, unless it was stopped, or an operator has removed it from its cluster.
     pub async fn ended(&self) -> Result<(), NodeError> {
         match self.reached(|phase| matches!(phase, Phase::Ended(_))).await {
             Phase::Ended(result) => result,

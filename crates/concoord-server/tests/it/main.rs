@@ -1,0 +1,11 @@
+//! Tests of nodes, through the documented interface of the crate.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "the helpers of tests panic on errors"
+)]
+
+mod embedded_classes;
+mod life_cycle;
+mod local_clients;
+mod site;
