@@ -2,17 +2,18 @@
 
 mod backup_io;
 
-use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
+use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_auth::{KeyStore, Signature, Signed};
+use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::{Snapshot, SnapshotSummary};
-use concoord_core::format::snapshot_file::{self, SnapshotError, Writer};
+use concoord_core::format::snapshot_file::Writer;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_server::node::config::{Backup, FieldMatching};
+use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 
@@ -25,7 +26,7 @@ use super::replica;
 use super::replica_connection::ReplicaConnection;
 use super::time_text::utc;
 
-/// Maximum bytes of one read or write of the file.
+/// Maximum bytes of one write of the file.
 const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug, clap::Subcommand)]
@@ -85,7 +86,7 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
         Command::Save(options) => save(options),
         Command::Restore(Restore { file, trust, by_position, options }) => {
             let key_file = options.key.credentials().path();
-            let ((metadata, snapshot), signer) = read(file, &key_file)?;
+            let BackupFile { metadata, snapshot, signer } = read(file, &key_file)?;
             if signer.is_none() && !trust {
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
@@ -100,7 +101,7 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             replica::run(options, installed, Some(Backup { metadata, snapshot, fields }))
         }
         Command::Show(Show { file, key, json }) => {
-            let ((metadata, snapshot), signer) = read(file, &key.credentials().path())?;
+            let BackupFile { metadata, snapshot, signer } = read(file, &key.credentials().path())?;
             let object_bytes = snapshot.object.as_ref().map(|object| object.len() as u64);
             let shown = describe(&metadata, &snapshot, object_bytes, signer)?;
             say_result(*json, &shown, &fields(&shown));
@@ -108,8 +109,6 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
         }
     }
 }
-
-type Contents = (SnapshotMetadata, Snapshot);
 
 /// Requests a backup from a replica, writes it, and prints its description.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
@@ -196,39 +195,15 @@ fn progress(bytes: u64) -> ProgressBar {
     ProgressBar::new(bytes).with_style(style.expect("the template is valid"))
 }
 
-/// Reads a backup. Returns it with the id of the key that has signed it, if the key file
-/// contains it.
-fn read(file: &Path, key_file: &Path) -> Result<(Contents, Option<String>), Failure> {
-    let name = name(file, "input");
-    let unreadable = |error| Failure::failed(format!("{name} can't be read: {error}"));
-    let mut opened = open_input(file).map_err(unreadable)?;
-    let bytes = opened.seek(SeekFrom::End(0)).map_err(unreadable)?;
-    let signature = Signature::read(&mut opened).map_err(unreadable)?;
-    let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
-    let reader = BufReader::with_capacity(BUFFER_BYTES, opened.take(bytes));
-
-    // Without a file of keys, none of them has signed the backup.
-    let keys = KeyStore::load(key_file).ok();
-    let signed_by = signature.as_ref().zip(keys.as_ref());
-    let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
-    let mut signed = Signed::new(signer, reader);
-    let backup = snapshot_file::read(&mut signed, bytes).map_err(|error| {
-        let flaw = match error {
-            SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                format!("it is incomplete: it ends at byte {bytes}")
-            }
-            // The file differs already in its first bytes, which are the same in all backups.
-            SnapshotError::Damaged(0..=16) => "it is not a backup".into(),
-            SnapshotError::Damaged(at) => format!("it is damaged before byte {at}"),
-            error @ (SnapshotError::Io(_) | SnapshotError::Newer(_)) => error.to_string(),
+fn read(file: &Path, key_file: &Path) -> Result<BackupFile, Failure> {
+    let opened = open_input(file).map_err(BackupFileError::Unreadable);
+    opened.and_then(|opened| BackupFile::read(opened, key_file)).map_err(|error| {
+        let exit = match error {
+            BackupFileError::Unreadable(_) | BackupFileError::Flawed(_) => Exit::Failed,
+            BackupFileError::Changed => Exit::Refused,
         };
-        Failure::failed(format!("{name} can't be used: {flaw}. Try another copy of it"))
-    })?;
-    if signer.is_some() && !signature.is_some_and(|signature| signed.is_genuine(&signature)) {
-        let text = format!("{name} can't be used: it was changed after it was signed");
-        return Err(Failure::new(Exit::Refused, text));
-    }
-    Ok((backup, signer.map(|key| key.public().id())))
+        Failure::new(exit, format!("{} {error}", name(file, "input")))
+    })
 }
 
 fn describe(

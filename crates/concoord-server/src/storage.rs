@@ -15,6 +15,7 @@
 //!
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 
+mod backup_file;
 mod data_folder;
 mod discard;
 mod file_io;
@@ -40,6 +41,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+pub use self::backup_file::{BackupFile, BackupFileError};
 pub(crate) use self::data_folder::was_rebuilt;
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
 pub use self::data_folder::{FolderOwner, is_unlocked};

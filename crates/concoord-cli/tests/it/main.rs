@@ -30,6 +30,7 @@ mod membership;
 mod monitoring;
 mod names;
 mod nameserver;
+mod nodes;
 mod operators;
 mod outside_programs;
 mod partition;

@@ -1,7 +1,8 @@
 //! The settings of a node.
 
+use std::fs::File;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord::Bootstrap;
@@ -13,8 +14,9 @@ use concoord_protocol::address::Address;
 use concoord_protocol::limits::SESSION_TIMEOUT;
 
 use crate::net::own_address::names_only_this_host;
-use crate::node::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
+use crate::node::config::{Backup, FieldMatching, ObjectSpec, ReplicaConfig, WorkerSpec};
 use crate::node::node_error::NodeError;
+use crate::storage::{BackupFile, BackupFileError};
 
 /// The settings of a [`Node`](crate::Node). By default, it starts a new cluster, and keeps its state
 /// in memory.
@@ -26,6 +28,7 @@ pub struct NodeConfig {
     join: Option<String>,
     data_dir: Option<PathBuf>,
     key_file: Option<PathBuf>,
+    backup: Option<PathBuf>,
     classes: Classes,
     default_class: Option<String>,
     session_timeout: Duration,
@@ -41,6 +44,7 @@ impl NodeConfig {
             join: None,
             data_dir: None,
             key_file: None,
+            backup: None,
             classes: builtin::classes(),
             default_class: None,
             session_timeout: SESSION_TIMEOUT,
@@ -80,6 +84,13 @@ impl NodeConfig {
     /// joins replicas of other hosts.
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
+        self
+    }
+
+    /// Starts a new cluster from a file of `concoord snapshot save`. A key of the key file must have
+    /// signed it. The node must join no other, and its data folder must be empty.
+    pub fn restore(mut self, backup: impl Into<PathBuf>) -> Self {
+        self.backup = Some(backup.into());
         self
     }
 
@@ -138,6 +149,8 @@ impl NodeConfig {
         if let Some(join) = join {
             config.join(join);
         }
+        config.restore =
+            self.backup.map(|file| read_backup(&file, &config.key_file)).transpose()?;
         config.check().map_err(invalid)?;
         if !may_create_key {
             return Err(NodeError::Keys(format!(
@@ -150,6 +163,21 @@ impl NodeConfig {
             .map_err(|error| NodeError::Keys(error.to_string()))?;
         Ok((listener, config))
     }
+}
+
+fn read_backup(file: &Path, key_file: &Path) -> Result<Backup, NodeError> {
+    let opened = File::open(file).map_err(BackupFileError::Unreadable);
+    let BackupFile { metadata, snapshot, signer } = opened
+        .and_then(|opened| BackupFile::read(opened, key_file))
+        .map_err(|error| NodeError::Backup(format!("{} {error}", file.display())))?;
+    if signer.is_none() {
+        return Err(NodeError::Backup(format!(
+            "no key in {} has signed {}: name the key file of its cluster",
+            key_file.display(),
+            file.display()
+        )));
+    }
+    Ok(Backup { metadata, snapshot, fields: FieldMatching::ByName })
 }
 
 fn invalid(error: impl ToString) -> NodeError {

@@ -19,6 +19,9 @@ pub enum NodeError {
     /// The data folder is in use, is damaged, or belongs to another cluster.
     #[error("{0}")]
     Storage(String),
+    /// The backup can't be read, or no key of the key file has signed it.
+    #[error("{0}")]
+    Backup(String),
     /// The replica can't start or can't continue: for example, it lacks a class of its cluster, or
     /// its disk has failed.
     #[error("{0}")]
