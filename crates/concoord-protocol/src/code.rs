@@ -76,7 +76,7 @@ pub struct Migration {
     pub id: UpgradeId,
     /// The time at which the upgrade began, milliseconds since 1970.
     pub time_ms: u64,
-    /// The [log time](crate::object::Step::clock_ms) at which it began.
+    /// The log time at which it began.
     pub clock_ms: u64,
     /// The new code.
     pub code: Arc<Code>,

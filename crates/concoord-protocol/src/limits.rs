@@ -240,7 +240,7 @@ pub const LOG_BYTES_MAX: usize = 8 << 20;
 pub const LOG_HELD_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes of log after which a leader creates a new checkpoint of a state that contains sets
-/// ([`Command::Checkpoint`](crate::entry::Command::Checkpoint)). So replicas that lag can start from
+/// (`Command::Checkpoint`). So replicas that lag can start from
 /// a recent snapshot. It is rare, since calls wait meanwhile.
 pub const CHECKPOINT_LOG_BYTES: usize = 32 << 20;
 

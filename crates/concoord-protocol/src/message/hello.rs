@@ -68,9 +68,9 @@ pub enum Purpose {
     /// To find out which replica uses an address. The connection ends after the welcome.
     Greet,
     /// To send one snapshot, so that heartbeats don't wait behind it. The sender starts with a
-    /// [`Transfer`](super::Transfer). The receiver answers with [`Received`](super::Received), and gets the missing part in frames of
+    /// `Transfer`. The receiver answers with `Received`, and gets the missing part in frames of
     /// at most [`CHUNK_BYTES`](crate::limits::CHUNK_BYTES). Then it confirms the transfer with
-    /// another [`Received`](super::Received).
+    /// another `Received`.
     Snapshot,
 }
 

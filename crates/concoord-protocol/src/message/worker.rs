@@ -29,7 +29,7 @@ pub enum ToWorker {
         index: u64,
         /// The time of the entry, milliseconds since 1970.
         time_ms: u64,
-        /// The [log time](crate::object::Step::clock_ms) of the entry. Timers that are due fire
+        /// The log time of the entry. Timers that are due fire
         /// before the calls.
         clock_ms: u64,
         /// The cluster version at the entry.
