@@ -9,6 +9,7 @@ mod bench;
 mod call;
 mod check;
 mod client_errors;
+mod cluster_classes;
 mod cluster_options;
 #[cfg(feature = "gateway")]
 mod dev;

@@ -1,12 +1,16 @@
-//! `concoord upgrade`: switches a running cluster to the code in the local files.
+//! `concoord upgrade`: switches a running cluster to the code in the local files, and adds, renames
+//! and removes classes.
+
+mod new_code;
+mod plan;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
-use concoord_protocol::classes::UpgradeRequest;
+use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
 use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
@@ -16,6 +20,9 @@ use concoord_server::node::config::WorkerSpec;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+pub(crate) use self::new_code::CLASS_PART;
+use self::plan::{Cluster, Plan};
+use super::cluster_classes;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say_result};
@@ -29,11 +36,22 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
-    /// A class that the cluster hosts, such as booking.Booking; all its classes change together
-    class: String,
+    /// Classes such as booking.Booking or Schedule. Those that the cluster lacks are added. All
+    /// hosted classes change together
+    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove"])]
+    classes: Vec<String>,
+    /// Give a class a new name or module. It keeps its objects, and its old name stays valid
+    #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
+    rename: Vec<(String, String)>,
+    /// Remove a class that has no objects, or give up a former name
+    #[arg(long, value_name = "CLASS")]
+    remove: Vec<String>,
+    /// Delete the objects of the removed classes
+    #[arg(long, requires = "remove")]
+    delete_objects: bool,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Only show which files and packages differ from those of the cluster
+    /// Only show which classes, files and packages would change
     #[arg(long)]
     dry_run: bool,
     /// Abort the upgrade if calls have waited for so many seconds
@@ -47,17 +65,35 @@ pub(crate) struct Options {
     json: bool,
 }
 
+fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
+    let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
+    names.map(|(old, new)| (old.into(), new.into())).ok_or("write it as old.Name=new.Name")
+}
+
 pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
-    let class = &options.class;
     let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
-    let old = cluster_code(&client, class)?;
+    let code = cluster_classes::code(&client)?;
+    let list = cluster_classes::list(&client)?;
+    let can_change_classes = list.is_some();
+    let names = cluster_classes::interfaces(&client)?;
+    let cluster = Cluster { code, names, list: list.unwrap_or_default() };
+    let plan = Plan::new(options, &cluster)?;
+    if plan.changes_classes() && !can_change_classes {
+        let text = format!(
+            "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
+             fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
+            class_changes(&plan, &cluster).join("; ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let old = &cluster.code;
     let python = python::choose(options.python.as_deref(), installed.as_deref());
-    let new = local_code(WorkerSpec::python(&[python], old.classes()))?;
+    let new = new_code::for_plan(&plan, old, &python)?;
 
-    let changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
-    let switches: Vec<String> =
-        changed.iter().filter_map(|name| switch(name, &old, &new)).collect();
+    let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
+    changed.retain(|name| !name.starts_with(CLASS_PART));
+    let switches: Vec<String> = changed.iter().filter_map(|name| switch(name, old, &new)).collect();
     // A command in an outdated environment must not revert Python or a package by accident.
     if !switches.is_empty() && options.python.is_none() && !options.dry_run {
         let text = format!(
@@ -67,25 +103,68 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         );
         return Err(Failure::new(Exit::Refused, text));
     }
-    let names =
-        changed.iter().map(|name| switch(name, &old, &new).unwrap_or_else(|| (*name).into()));
-    let names = names.collect::<Vec<_>>().join(", ");
-    let text = if changed.is_empty() {
-        format!("the cluster already runs this version of {class}")
-    } else if options.dry_run {
-        format!("an upgrade would change {names}")
-    } else {
-        if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
-            note(warning);
+    let mut steps = class_changes(&plan, &cluster);
+    let mut requests = Vec::new();
+    if !changed.is_empty() {
+        let names = changed.iter().map(|it| switch(it, old, &new).unwrap_or_else(|| (*it).into()));
+        steps.push(format!("change {}", names.collect::<Vec<_>>().join(", ")));
+    }
+    if !steps.is_empty() {
+        let changes = plan.changes.clone();
+        requests.push(UpgradeRequest { code: new.clone(), timeout: options.timeout, changes });
+    }
+    if new.interfaces.is_empty() && !new.is_empty() {
+        steps.push("stop the workers".into());
+        requests.push(UpgradeRequest::of(Code::default(), options.timeout));
+    }
+
+    let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
+    let text = match (requests.is_empty(), options.dry_run) {
+        (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
+        (true, _) => {
+            format!("the cluster already runs this version of {}", plan.named.join(" and "))
         }
-        note(format!("Changing {names}. Calls wait while the replicas migrate their objects."));
-        let started = Instant::now();
-        upgrade(&client, &new, options.timeout)?;
-        format!("upgraded {class} in {:.1} s", started.elapsed().as_secs_f64())
+        (false, true) => format!("an upgrade would {steps}"),
+        (false, false) => {
+            if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
+                note(warning);
+            }
+            note(format!(
+                "This will {steps}. Calls wait while the replicas migrate their objects."
+            ));
+            let started = Instant::now();
+            for request in &requests {
+                upgrade(&client, request)?;
+            }
+            let what =
+                if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
+            format!("upgraded {what} in {:.1} s", started.elapsed().as_secs_f64())
+        }
     };
-    let is_upgraded = !changed.is_empty() && !options.dry_run;
-    say_result(options.json, &json!({ "changed": changed, "upgraded": is_upgraded }), &text);
+    let result = json!({
+        "changed": changed,
+        "upgraded": !requests.is_empty() && !options.dry_run,
+        "added": plan.added,
+        "renamed": plan.changes.renamed,
+        "removed": plan.changes.removed,
+    });
+    say_result(options.json, &result, &text);
     Ok(())
+}
+
+/// Describes each change of a class, as in `add shop.Invoice`.
+fn class_changes(plan: &Plan, cluster: &Cluster) -> Vec<String> {
+    let ClassChanges { embedded, renamed, removed, .. } = &plan.changes;
+    let added = plan.added.iter().map(|class| format!("add {class}"));
+    let updated = embedded.iter().filter(|it| !plan.added.contains(&it.class));
+    let updated = updated.map(|it| format!("change the methods of {}", it.class));
+    let renamed = renamed.iter().map(|(old, new)| format!("rename {old} to {new}"));
+    let removed = removed.iter().map(|name| match cluster.objects(name) {
+        0 if cluster.names.renamed.contains_key(name) => format!("give up the former name {name}"),
+        0 => format!("remove {name}"),
+        count => format!("remove {name} and delete its objects ({count})"),
+    });
+    added.chain(updated).chain(renamed).chain(removed).collect()
 }
 
 /// Returns the view of the first member in the list that answers.
@@ -122,21 +201,6 @@ fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
     Some(format!("{name} from {from} to {}", new.fingerprint.get(name)?))
 }
 
-/// Returns the code that the cluster runs. It must contain that class.
-fn cluster_code(client: &Client, class: &String) -> Result<Code, Failure> {
-    let code = Code::from_value(&client.call(Operation::GetCode.method(), &Arguments::default())?);
-    let code = code.ok_or_else(|| Failure::failed("the cluster's code can't be decoded"))?;
-    let text = match code.classes().as_slice() {
-        classes if classes.contains(class) => return Ok(code),
-        [] => format!("this cluster does not host {class}: name its cluster with -b"),
-        classes => format!(
-            "this cluster hosts {}, not {class}: use exactly that name",
-            classes.join(" and ")
-        ),
-    };
-    Err(Failure::new(Exit::Refused, text))
-}
-
 /// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
 pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
     runtime()?
@@ -145,7 +209,7 @@ pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
 }
 
 /// Requests the upgrade and waits for its end. Ctrl-C cancels it.
-fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failure> {
+fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&interrupted)).map_err(Failure::failed)?;
@@ -153,8 +217,8 @@ fn upgrade(client: &Client, code: &Code, timeout: Duration) -> Result<(), Failur
     let result = client.call_as(
         &CallOptions::default(),
         Operation::Upgrade.method(),
-        &UpgradeRequest::of(code.clone(), timeout).to_arguments(),
-        timeout.saturating_add(ANSWER_TIMEOUT),
+        &request.to_arguments(),
+        request.timeout.saturating_add(ANSWER_TIMEOUT),
         &mut || interrupted.load(Ordering::Relaxed),
     );
     let Err(error) = result else { return Ok(()) };

@@ -1,11 +1,14 @@
 //! The classes of a cluster, and requests to change them.
 
+mod names;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::names::{AmbiguousName, Interfaces, Prefer, READY_MADE};
 use crate::code::Code;
 use crate::interface::Interface;
 use crate::value::{Arguments, Value};

@@ -27,8 +27,7 @@ pub enum Operation {
     ListClasses,
     /// Returns the cluster's [`Code`](crate::code::Code::to_value).
     GetCode,
-    /// Returns a [`Code`](crate::code::Code::to_value) with only interfaces: those of the hosted
-    /// classes, then those of the embedded ones.
+    /// Returns the [`Interfaces`](crate::classes::Interfaces) of the hosted and embedded classes.
     GetInterfaces,
     /// Returns the outcome of the first call with the same
     /// [key](crate::call::Call::idempotency_key).

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use concoord_protocol::call::{ObjectName, SessionId};
-use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
-use concoord_protocol::code::Code;
+use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary, Interfaces};
 use concoord_protocol::value::{Arguments, Exception, Value};
 
 use super::catalog::FoundClass;
@@ -57,8 +56,8 @@ pub(super) fn classes(state: &State, classes: &Classes) -> Value {
 
 /// Returns the interfaces of the classes that are not built-in.
 pub(super) fn interfaces(state: &State) -> Value {
-    let interfaces = state.catalog.own_classes().map(|class| class.interface.clone()).collect();
-    Code { interfaces, ..Code::default() }.to_value()
+    let own = state.catalog.own_classes().map(|class| class.interface.clone()).collect();
+    Interfaces { own, renamed: state.catalog.renamed.clone() }.into_value()
 }
 
 /// Lists names, those of the default class first. The first argument selects a class. The second one

@@ -1,0 +1,173 @@
+//! Finds the class that a user means by a name. The log contains only dotted names, so commands and
+//! the gateway resolve short ones before they call.
+
+use std::collections::BTreeMap;
+
+use thiserror::Error;
+
+use crate::builtin;
+use crate::code::Code;
+use crate::interface::Interface;
+use crate::value::Value;
+
+/// The hosted classes that come with the Python package. A cluster has them only on request.
+pub const READY_MADE: [&str; 2] =
+    ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
+
+/// The result of [`Operation::GetInterfaces`](crate::operation::Operation::GetInterfaces).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Interfaces {
+    /// The hosted classes, then the embedded ones.
+    pub own: Vec<Interface>,
+    /// The present name for each former name.
+    pub renamed: BTreeMap<String, String>,
+}
+
+/// Which class a short name means if several have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prefer {
+    /// None of them.
+    Nothing,
+    /// The built-in one, in upper or lower case, as in the commands that call objects.
+    BuiltIn,
+    /// The first of [`Interfaces::all`], as in the paths of the gateway.
+    First,
+}
+
+/// Several classes have a short name.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{name} is ambiguous: write {}", candidates.join(" or "))]
+pub struct AmbiguousName {
+    name: String,
+    candidates: Vec<String>,
+}
+
+impl Interfaces {
+    /// Returns all classes, the built-in ones last.
+    pub fn all(&self) -> impl Iterator<Item = &Interface> {
+        let built_in = builtin::class_names().filter_map(builtin::interface);
+        self.own.iter().chain(built_in.map(|interface| -> &Interface { interface }))
+    }
+
+    /// Returns the class with this dotted name, present or former.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Interface> {
+        let name = self.renamed.get(name).map_or(name, String::as_str);
+        self.all().find(|interface| interface.class == name)
+    }
+
+    /// Returns the former names of a class.
+    pub fn former_names<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
+        self.renamed.iter().filter(move |(_, new)| *new == class).map(|(old, _)| old.as_str())
+    }
+
+    /// Returns the dotted name for a name that may lack its module. It is a present or former name
+    /// of a class of the cluster, or else that of a ready-made class, or else `name` itself.
+    ///
+    /// # Errors
+    /// If several classes have that short name, and none is preferred.
+    pub fn resolve<'a>(&'a self, name: &'a str, prefer: Prefer) -> Result<&'a str, AmbiguousName> {
+        if name.contains('.') || self.get(name).is_some() {
+            return Ok(name);
+        }
+        let built_in = builtin::class_names().find(|it| short(it).eq_ignore_ascii_case(name));
+        if let (Prefer::BuiltIn, Some(class)) = (prefer, built_in) {
+            return Ok(class);
+        }
+        // A class that has moved to another module counts once.
+        let matching = self.all().filter_map(|Interface { class, .. }| {
+            let mut names = std::iter::once(class.as_str()).chain(self.former_names(class));
+            names.find(|it| short(it) == name)
+        });
+        match (matching.collect::<Vec<_>>().as_slice(), prefer) {
+            ([], _) => Ok(READY_MADE.into_iter().find(|it| short(it) == name).unwrap_or(name)),
+            ([class], _) | ([class, ..], Prefer::First) => Ok(class),
+            (all, Prefer::Nothing | Prefer::BuiltIn) => Err(AmbiguousName {
+                name: name.into(),
+                candidates: all.iter().map(|it| (*it).into()).collect(),
+            }),
+        }
+    }
+
+    /// Encodes this as a [`Code`] with only interfaces. Former names follow it, if there are any:
+    /// release 2.0 ignores these bytes.
+    #[must_use]
+    pub fn into_value(self) -> Value {
+        let code = Code { interfaces: self.own, ..Code::default() };
+        if self.renamed.is_empty() {
+            code.to_value()
+        } else {
+            super::to_value(&(code, self.renamed))
+        }
+    }
+
+    /// Decodes the result of [`Interfaces::into_value`]; `None` for any other value.
+    #[must_use]
+    pub fn from_value(value: &Value) -> Option<Self> {
+        let Value::Bytes(bytes) = value else { return None };
+        let (code, rest) = postcard::take_from_bytes::<Code>(bytes).ok()?;
+        let renamed =
+            if rest.is_empty() { BTreeMap::new() } else { postcard::from_bytes(rest).ok()? };
+        Some(Self { own: code.interfaces, renamed })
+    }
+}
+
+fn short(class: &str) -> &str {
+    class.rsplit('.').next().unwrap_or(class)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster() -> Interfaces {
+        let own = ["a.Item", "b.Item", "a.Lock", "chat.Channel", "new.Cart"];
+        let renamed = [("chat.Room", "chat.Channel"), ("old.Cart", "new.Cart")];
+        Interfaces {
+            own: own.map(|class| Interface { class: class.into(), ..Interface::default() }).into(),
+            renamed: renamed.map(|(old, new)| (old.into(), new.into())).into(),
+        }
+    }
+
+    #[test]
+    fn short_name_means_the_only_class_that_has_or_had_it() {
+        let cluster = cluster();
+        for prefer in [Prefer::Nothing, Prefer::BuiltIn, Prefer::First] {
+            for (name, dotted) in [
+                ("Channel", "chat.Channel"),
+                ("Room", "chat.Room"),
+                ("Cart", "new.Cart"),
+                ("RLock", builtin::RLOCK),
+                ("Schedule", "concoord.object.schedule.Schedule"),
+                ("b.Item", "b.Item"),
+                ("Unknown", "Unknown"),
+                ("", ""),
+            ] {
+                assert_eq!(cluster.resolve(name, prefer), Ok(dotted));
+            }
+        }
+        assert_eq!(cluster.get("chat.Room").unwrap().class, "chat.Channel");
+    }
+
+    #[test]
+    fn name_of_several_classes_needs_a_preference() {
+        let cluster = cluster();
+        let error = cluster.resolve("Item", Prefer::BuiltIn).unwrap_err();
+        assert_eq!(error.to_string(), "Item is ambiguous: write a.Item or b.Item");
+        assert_eq!(cluster.resolve("Item", Prefer::First), Ok("a.Item"));
+        assert_eq!(cluster.resolve("Lock", Prefer::First), Ok("a.Lock"));
+        assert_eq!(cluster.resolve("Lock", Prefer::BuiltIn), Ok(builtin::LOCK));
+        assert_eq!(cluster.resolve("lock", Prefer::BuiltIn), Ok(builtin::LOCK));
+        assert!(cluster.resolve("Lock", Prefer::Nothing).is_err());
+    }
+
+    #[test]
+    fn release_2_0_reads_the_interfaces_as_code() {
+        let code = Code { interfaces: cluster().own, ..Code::default() };
+        assert_eq!(Code::from_value(&cluster().into_value()).as_ref(), Some(&code));
+        assert_eq!(Interfaces::from_value(&cluster().into_value()), Some(cluster()));
+        let plain = Interfaces { renamed: BTreeMap::new(), ..cluster() };
+        assert_eq!(Interfaces::from_value(&code.to_value()).as_ref(), Some(&plain));
+        assert_eq!(plain.into_value(), code.to_value());
+    }
+}
