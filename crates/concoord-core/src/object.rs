@@ -256,7 +256,7 @@ pub trait Object: Restore + Send {
 
     /// Returns whether the class calls [`Context::notify`]. If not, a watch is refused.
     fn sends_changes(&self) -> bool {
-        true
+        false
     }
 
     /// Returns whether the fencing token is valid: something is still held with it.

@@ -150,10 +150,6 @@ impl Object for Barrier {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn timed_out(&mut self, parked: CallId, context: &mut Context<'_>) -> Result<Value, Exception> {
         self.cancelled(parked, context);
         Err(broken())

@@ -178,10 +178,6 @@ impl Object for Condition {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn cancelled(&mut self, parked: CallId, context: &mut Context<'_>) {
         // A call that was notified and is still waiting for the lock passes its notification on.
         if let Some(sleeper) = self.sleeping.remove(parked) {

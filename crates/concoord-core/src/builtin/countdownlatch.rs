@@ -56,6 +56,10 @@ impl Object for CountDownLatch {
         &INTERFACE
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

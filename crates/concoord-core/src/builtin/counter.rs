@@ -66,6 +66,10 @@ impl Object for Counter {
         self.interface
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

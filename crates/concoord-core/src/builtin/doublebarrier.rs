@@ -164,10 +164,6 @@ impl Object for DoubleBarrier {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
         if self.entering.remove(parked).is_none() {
             self.leaving.remove(parked);

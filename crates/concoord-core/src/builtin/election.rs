@@ -112,6 +112,10 @@ impl Object for Election {
         &INTERFACE
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

@@ -49,6 +49,10 @@ impl Object for EventObject {
         &INTERFACE
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

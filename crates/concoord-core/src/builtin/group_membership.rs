@@ -68,6 +68,10 @@ impl Object for MembershipObject {
         &INTERFACE
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

@@ -104,10 +104,6 @@ impl Object for Lock {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
         self.mutex.cancel(parked);
     }

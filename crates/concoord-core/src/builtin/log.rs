@@ -75,6 +75,10 @@ impl Object for LogObject {
         &INTERFACE
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

@@ -270,6 +270,10 @@ impl<S: ItemStore> Object for Queue<S> {
         S::interface()
     }
 
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
     fn call(
         &mut self,
         call: &BoundCall<'_>,

@@ -159,10 +159,6 @@ impl Object for ReadWriteLock {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn cancelled(&mut self, parked: CallId, context: &mut Context<'_>) {
         self.waiters.remove(parked);
         // If the call was a writer, the readers after it may be able to acquire the lock now.

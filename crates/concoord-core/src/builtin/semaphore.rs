@@ -207,10 +207,6 @@ impl Object for Semaphore {
         }))
     }
 
-    fn sends_changes(&self) -> bool {
-        false
-    }
-
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
         self.waiters.remove(parked);
     }
