@@ -228,16 +228,11 @@ fn learner_and_witness_are_not_told_to_create_a_cluster() {
 }
 
 #[test]
-fn replica_of_another_class_is_refused_with_advice() {
+fn replica_that_joins_takes_the_default_class_of_its_cluster() {
     let host = Host::new();
     let first = host.start(&[]);
-    let (ip, boot) = (host.ip.to_string(), first.address.to_string());
-    let lock = "concoord.object.lock.Lock";
-    let join = ["replica", "-a", &ip, "-b", &boot, "-o", lock];
-    let (code, errors) = ended(&join);
-    assert_eq!(code, 1, "{errors}");
-    let advice = format!("this cluster hosts {COUNTER}, not {lock}: join it with `-o {COUNTER}`");
-    assert!(errors.contains(&advice), "{errors}");
+    let second = host.start(&["-b", &first.address.to_string(), "-o", "concoord.object.lock.Lock"]);
+    assert_eq!(second.status().unwrap().class, COUNTER);
 }
 
 #[test]

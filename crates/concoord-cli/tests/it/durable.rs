@@ -127,21 +127,19 @@ fn replica(host: &Host, port: &str, folder: &str, options: &[&str]) -> Output {
 }
 
 #[test]
-fn data_folder_of_another_replica_is_refused() {
-    let counter = ["-o", "concoord.object.counter.Counter"];
+fn data_folder_is_refused_while_in_use_and_keeps_its_default_class() {
+    let map = ["-o", "concoord.object.map.Map"];
     let host = Host::new();
-    let folder = host.folder();
-    let folder = folder.to_str().unwrap();
     let mut serving = host.start_durable(&[]);
-    let refused = |host: &Host, port: &str, options: &[&str], words: &[&str]| {
-        let output = replica(host, port, folder, options);
-        let errors = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(10), "{errors}");
-        assert!(words.iter().all(|words| errors.contains(words)), "{errors}");
-    };
-    refused(&host, "14900", &counter, &["in use by another process", "--data-dir"]);
+    let output = replica(&host, "14900", host.folder().to_str().unwrap(), &map);
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(10), "{errors}");
+    assert!(
+        errors.contains("in use by another process") && errors.contains("--data-dir"),
+        "{errors}"
+    );
     serving.kill();
-    refused(&host, "14900", &["-o", "concoord.object.map.Map"], &["not a concoord.object.map.Map"]);
+    assert_eq!(host.start_durable(&map).status().unwrap().class, "concoord.object.counter.Counter");
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub(super) fn run(
         }
         Target::Method(class) => objects.call(at, class.name(), &call),
         Target::Operation(Operation::Create, Some(class)) => {
-            objects.create(at, class.name(), &call)
+            objects.create(at, class.name(), &call);
         }
         Target::Operation(operation, class) => {
             let arguments = match Arguments::decode(&call.arguments) {

@@ -9,6 +9,7 @@ object.
 from __future__ import annotations
 
 import gc
+import io
 import os
 import pickle
 import struct
@@ -93,7 +94,7 @@ class StateSerializer:
 
     def load_from(self, pipe: int, if_empty: State | None = None) -> State:
         """Restore a state that a replica of this cluster sends through a pipe."""
-        with open(pipe, "rb", buffering=1 << 20, closefd=False) as file:
+        with io.BufferedReader(io.FileIO(pipe, closefd=False), 1 << 20) as file:
             if if_empty is not None and not file.peek(1):
                 return if_empty
             return self._from_value(pickle.load(file))  # noqa: S301 - replicas trust each other
