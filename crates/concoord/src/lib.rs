@@ -144,3 +144,11 @@ pub use session::{
 };
 
 pub use crate::names::resolve;
+
+/// The client without I/O, for the simulation of the core. It is no part of the API.
+#[doc(hidden)]
+pub mod without_io {
+    pub use crate::reply::value;
+    pub use crate::route::Dial;
+    pub use crate::session::{Ledger, NewCall, ReleasableCall, Reply, Session, Ticket};
+}

@@ -33,7 +33,11 @@ pub(crate) fn check_method(method: &str, class: Option<&str>) -> Result<(), Erro
     Ok(())
 }
 
-pub(crate) fn value(reply: Reply) -> Result<Value, Error> {
+/// Decodes the reply to a call.
+///
+/// # Errors
+/// [`Error::Raised`], [`Error::Refusal`], [`Error::Decode`].
+pub fn value(reply: Reply) -> Result<Value, Error> {
     let Reply::Outcome(outcome, _) = reply else { return Err(mixed_up()) };
     match outcome {
         Outcome::Returned(bytes) => Value::decode(&bytes).map_err(Error::Decode),

@@ -79,13 +79,18 @@ const DENIALS_MAX: u32 = 3;
 
 /// What the driver of a session must do to get a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Dial {
+pub enum Dial {
     /// Start to look up the names of the bootstrap, pass each result to
     /// `Session::name_looked_up`, and call `Session::dial` again at once, without waiting for the
     /// results.
     LookUp,
-    /// Connect to this address, within this time.
-    Connect { address: Address, within: Duration },
+    /// Connect to a replica.
+    Connect {
+        /// Its address.
+        address: Address,
+        /// The timeout.
+        within: Duration,
+    },
     /// Call `Session::dial` again at this time.
     WaitUntil(Duration),
     /// Nothing, until something else happens: no connection is needed, or there is one.

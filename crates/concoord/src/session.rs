@@ -52,7 +52,7 @@
 //! # The driver
 //!
 //! This module has no socket, thread or clock. A driver does the I/O: `client.rs` with threads,
-//! `tokio.rs` with a task. It
+//! `tokio.rs` with a task, the simulation of the core in virtual time. It
 //!
 //! - gets a connection as [`Session::dial`] says,
 //! - writes to it with [`Session::write`], and passes what it reads to [`Session::received`],
@@ -80,13 +80,11 @@ use concoord_protocol::message::{Request, Status, write_frame};
 use concoord_protocol::view::ClusterId;
 
 use self::calls::Calls;
-pub(crate) use self::calls::NewCall;
+pub use self::calls::NewCall;
 pub use self::creation::Creation;
-pub(crate) use self::ledger::Ledger;
-pub use self::ledger::{KnownToken, Loss};
+pub use self::ledger::{KnownToken, Ledger, Loss};
 use self::link::Link;
-pub(crate) use self::release_on_cancel::ReleasableCall;
-pub use self::release_on_cancel::{ReleaseOnCancel, ReleaseWhen};
+pub use self::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
 use crate::Error;
 use crate::bootstrap::Bootstrap;
 use crate::route::Route;
@@ -100,7 +98,7 @@ const PARKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The driver's id of a call or query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Ticket(pub(crate) u64);
+pub struct Ticket(pub u64);
 
 /// A request that needs no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,10 +111,14 @@ pub(crate) enum Query {
 
 /// The successful result of a call or query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub enum Reply {
+    /// How a call has ended, and how to release what it acquired.
     Outcome(Outcome, Option<Box<ReleasableCall>>),
+    /// A replica has accepted the client.
     Ready,
+    /// The methods of the client's class.
     Interface(Interface),
+    /// The status of the replica.
     Status(Box<Status>),
 }
 
@@ -152,8 +154,9 @@ pub enum SessionState {
 
 pub(crate) type Done = (Ticket, Result<Reply, Error>);
 
+/// A client without its I/O.
 #[derive(Debug, Default)]
-pub(crate) struct Session {
+pub struct Session {
     class: Option<String>,
     /// The program that this client acts for; `None` for this process.
     origin: Option<Origin>,
@@ -194,7 +197,9 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(bootstrap: Bootstrap, class: Option<String>) -> Self {
+    /// Returns a session that connects at its first call or query.
+    #[must_use]
+    pub fn new(bootstrap: Bootstrap, class: Option<String>) -> Self {
         let route = Route::new(bootstrap);
         Self { class, timeout: SESSION_TIMEOUT, route, ..Self::default() }
     }
@@ -206,13 +211,12 @@ impl Session {
     }
 
     /// Reports another program than this process to the cluster.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn set_origin(&mut self, origin: Origin) {
+    pub fn set_origin(&mut self, origin: Origin) {
         self.origin = Some(origin.bounded());
     }
 
     /// Returns the ledger, for readers outside the session.
-    pub(crate) const fn shared_ledger(&self) -> &Arc<Mutex<Ledger>> {
+    pub const fn shared_ledger(&self) -> &Arc<Mutex<Ledger>> {
         &self.ledger
     }
 
@@ -227,12 +231,12 @@ impl Session {
     }
 
     /// Connects only to the addresses of the bootstrap, and never moves to a leader.
-    pub(crate) const fn set_bootstrap_only(&mut self) {
+    pub const fn set_bootstrap_only(&mut self) {
         self.route.set_bootstrap_only();
     }
 
     /// Makes a call.
-    pub(crate) fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
+    pub fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
         if new_call.updates_ledger {
             let begun = self.ledger().begin(ticket, &mut new_call);
             if let Err(error) = begun {
@@ -258,7 +262,7 @@ impl Session {
 
     /// The caller no longer waits. A parked call is cancelled. Any other call that was sent may
     /// still run, once.
-    pub(crate) fn abandon(&mut self, now: Duration, ticket: Ticket) {
+    pub fn abandon(&mut self, now: Duration, ticket: Ticket) {
         self.queries.retain(|(asked, _)| *asked != ticket);
         self.ledger().abandon(ticket);
         self.calls.abandon(ticket, self.id.is_some());
@@ -270,7 +274,7 @@ impl Session {
     }
 
     /// The reply arrived, but no caller received it. Releases what the call acquired.
-    pub(crate) fn release_undelivered(&mut self, now: Duration, reply: Result<Reply, Error>) {
+    pub fn release_undelivered(&mut self, now: Duration, reply: Result<Reply, Error>) {
         let Ok(Reply::Outcome(outcome, Some(releasable))) = reply else { return };
         let call = releasable.call();
         let mut object = call.object.clone();
@@ -294,7 +298,7 @@ impl Session {
     }
 
     /// Returns the health of the session.
-    pub(crate) fn health(&self, now: Duration) -> SessionHealth {
+    pub fn health(&self, now: Duration) -> SessionHealth {
         let expires_at = self.confirmed_at + self.timeout;
         let state = match (self.id, self.no_contact_since) {
             (None, _) if self.closed => SessionState::Closed,
@@ -362,7 +366,7 @@ impl Session {
 
     /// Ends the session. The driver must still write [`Session::output`] before it closes the
     /// connection.
-    pub(crate) fn close(&mut self) {
+    pub fn close(&mut self) {
         if let (Some(id), Link::Up(_)) = (self.id, &self.link) {
             write_frame(&Request::Close(id), &mut self.output);
         }
@@ -373,7 +377,7 @@ impl Session {
     }
 
     /// Returns the next finished call or query.
-    pub(crate) fn next_result(&mut self) -> Option<Done> {
+    pub fn next_result(&mut self) -> Option<Done> {
         self.done.pop_front()
     }
 

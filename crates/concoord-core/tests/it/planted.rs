@@ -117,7 +117,7 @@ fn repeated_call_that_runs_again_is_found() {
 
 #[test]
 fn lost_reply_is_found() {
-    is_found("reply-forgotten", &["ended as Refused(Superseded)"], faults);
+    is_found("reply-forgotten", &["ended as Err(Refusal(Superseded))"], faults);
 }
 
 #[test]

@@ -66,8 +66,9 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
 }
 
 /// Events that must happen in every simulation.
-pub(crate) const ALWAYS: [&str; 13] = [
+pub(crate) const ALWAYS: [&str; 14] = [
     "call repeated",
+    "client connection broken",
     "elected",
     "failover",
     "joined",
@@ -318,7 +319,7 @@ pub(crate) fn change(world: &mut World) {
 }
 
 /// Additional events when clients contend for a lock.
-const CONTENDED: [&str; 14] = [
+const CONTENDED: [&str; 17] = [
     "acquire cancelled too late",
     "acquire cancelled",
     "failover with a parked call",
@@ -328,7 +329,10 @@ const CONTENDED: [&str; 14] = [
     "holder stalled",
     "late write refused",
     "lock not acquired",
+    "outdated token doubted",
     "parked call repeated",
+    "token not delivered",
+    "token received after its successor",
     "snapshot received with a parked call",
     "acquire timed out",
     "waiter expired",
@@ -540,14 +544,15 @@ fn fault(world: &mut World, replicas: usize) {
 /// The same seed gives the same run, so a failure can be examined.
 #[test]
 fn seed_reproduces_a_run() {
-    let run = |seed| {
-        let mut world = World::new(seed);
-        cluster(&mut world, 3);
-        world.add_client(50);
-        world.crash(1, End::Killed);
-        world.run_for(5 * SECOND);
-        format!("{:?} {:?}", world.history, world.digests())
-    };
-    assert_eq!(run(7), run(7));
-    assert_ne!(run(7), run(8));
+    for simulation in [hosted_faults, durable_lock_faults] {
+        let run = |seed| {
+            let mut world = simulation(seed);
+            // Any other frame, timer or choice of a replica would have drawn other numbers.
+            let next = world.random.number();
+            format!("{next} {:?} {:?} {:?}", world.history, world.digests(), world.counts())
+        };
+        let first = run(7);
+        assert_eq!(first, run(7));
+        assert_ne!(first, run(8));
+    }
 }

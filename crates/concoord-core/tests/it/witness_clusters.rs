@@ -353,6 +353,8 @@ fn witness_disconnects_clients() {
     world.run_for(SECOND);
     let said: Vec<_> = world.answers(connection).collect();
     assert!(matches!(said[..], [Answer::NoBackup(_), Answer::Status(_)]), "{said:?}");
+    let disconnected = |world: &World| world.counts().get("disconnected").copied().unwrap_or(0);
+    let before = disconnected(&world);
     for request in
         [Request::Open, Request::KeepAlive(SessionId(1)), Request::Interface(String::new())]
     {
@@ -361,7 +363,7 @@ fn witness_disconnects_clients() {
         world.run_for(SECOND);
         assert_eq!(world.answers(connection).count(), 0);
     }
-    assert_eq!(world.counts().get("disconnected"), Some(&3));
+    assert_eq!(disconnected(&world), before + 3);
     let view = world.view_of(WITNESS).unwrap();
     assert_eq!((view.voters().count(), view.voters_with_objects().count()), (3, 2));
 }

@@ -2,9 +2,11 @@
 //! in virtual time. One seed determines the whole run.
 
 pub(crate) mod checks;
-mod clients;
+pub(crate) mod clients;
+mod connections;
 pub(crate) mod disk;
 mod inspect;
+mod list_clients;
 mod lock_clients;
 mod migrations;
 mod network;
@@ -27,9 +29,11 @@ use concoord_protocol::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
 use self::checks::Checks;
-use self::clients::Client;
-use self::disk::Disk;
-use self::lock_clients::{LOCK_CLIENTS, LockClients};
+use self::clients::{Client, ClientEvent, ClientId};
+use self::connections::{Connection, ConnectionEvent};
+use self::disk::{Disk, End};
+use self::list_clients::ListClient;
+use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
 use self::workers::Worker;
 use crate::history::Operation;
@@ -57,10 +61,9 @@ enum SimEvent {
         stream: u64,
         message: Box<PeerMessage>,
     },
-    ToReplica(usize, ConnectionId, Request),
-    ToClient(usize, ConnectionId, Answer),
-    ClientTimer(usize, u64),
-    LockTimer(usize, u64),
+    ToReplica(ConnectionId, ConnectionEvent),
+    ToClient(ClientId, ClientEvent),
+    LockTimer(usize),
     /// The worker of that node can take its next request.
     Work(usize, u64),
     /// The disk has finished the current write.
@@ -105,8 +108,9 @@ pub(crate) struct World {
     /// Replicas that were told to stop.
     leaving: BTreeSet<ReplicaId>,
     clients: Vec<Client>,
+    connections: BTreeMap<ConnectionId, Connection>,
+    list_clients: Vec<ListClient>,
     lock_clients: LockClients,
-    owner: BTreeMap<ConnectionId, usize>,
     pub(crate) history: Vec<Operation>,
     /// Whether all nodes share a host, so that replicas detect each other's process deaths.
     pub(crate) same_host: bool,
@@ -194,8 +198,9 @@ impl World {
             cut: BTreeSet::new(),
             leaving: BTreeSet::new(),
             clients: Vec::new(),
+            connections: BTreeMap::new(),
+            list_clients: Vec::new(),
             lock_clients: LockClients::default(),
-            owner: BTreeMap::new(),
             history: Vec::new(),
             same_host,
             loss_percent: 0,
@@ -321,26 +326,9 @@ impl World {
             SimEvent::Deliver { from, ends, to, stream, message } => {
                 self.deliver_or_drop((from, to), ends, stream, *message);
             }
-            SimEvent::ToReplica(node, connection, request) => {
-                let incarnation = self.nodes[node].incarnation;
-                if self.owner.contains_key(&connection) && self.is_up(node) {
-                    self.run_event(SimEvent::Input(
-                        node,
-                        incarnation,
-                        Event::Request(connection, request),
-                    ));
-                }
-            }
-            SimEvent::ToClient(client, connection, answer) if client >= LOCK_CLIENTS => {
-                self.handle_lock_answer(client - LOCK_CLIENTS, connection, answer);
-            }
-            SimEvent::LockTimer(client, timer) => self.run_lock_client(client, timer),
-            SimEvent::ToClient(client, connection, answer) => {
-                self.handle_answer(client, connection, answer);
-            }
-            SimEvent::ClientTimer(client, timer) if self.clients[client].timer == timer => {
-                self.connect(client);
-            }
+            SimEvent::ToReplica(connection, event) => self.serve_connection(connection, event),
+            SimEvent::ToClient(client, event) => self.step_client(client, event),
+            SimEvent::LockTimer(client) => self.run_lock_client(client),
             SimEvent::Work(node, incarnation) if self.nodes[node].incarnation == incarnation => {
                 self.run_worker(node);
             }
@@ -359,8 +347,7 @@ impl World {
             | SimEvent::Saved(..)
             | SimEvent::DiskFails(..)
             | SimEvent::Dial(..)
-            | SimEvent::Input(..)
-            | SimEvent::ClientTimer(..) => {}
+            | SimEvent::Input(..) => {}
         }
     }
 
@@ -414,14 +401,7 @@ impl World {
 
     fn perform(&mut self, node: usize, action: Action) {
         match action {
-            Action::Answer(connection, answer) => {
-                if let Some(client) = self.owner.get(&connection).copied() {
-                    let when = self.now + 30 + self.random.below(300);
-                    self.schedule(when, SimEvent::ToClient(client, connection, answer));
-                } else {
-                    self.answers.push((connection.0, answer));
-                }
-            }
+            Action::Answer(connection, answer) => self.answer(connection, answer),
             Action::Send(id, message) => self.send(node, id, message),
             Action::HangUp(id) => {
                 if let Some(from) = self.nodes.iter().position(|node| node.id == id) {
@@ -436,11 +416,13 @@ impl World {
                 self.nodes[node].replica = None;
                 self.nodes[node].stopped = Some(reason);
                 self.break_streams(node);
+                self.close_connections(node, End::Killed);
                 self.report_death(node);
             }
             Action::Restart(bootstrap, reason) => {
                 self.trace(node, || format!("restart {bootstrap:?} {reason:?}"));
                 self.break_streams(node);
+                self.close_connections(node, End::Killed);
                 self.nodes[node].disk.discard(bootstrap.clone());
                 self.start(node, bootstrap);
             }
@@ -452,7 +434,7 @@ impl World {
             }
             Action::Disconnect(connection) => {
                 self.record("disconnected");
-                self.owner.remove(&connection);
+                self.disconnect(connection);
             }
             Action::Watch(id, process) => {
                 if !self.is_running(&process) {

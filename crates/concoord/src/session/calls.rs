@@ -64,22 +64,29 @@ const RESENT_MAX: usize = 128;
 
 /// A call that was not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NewCall {
-    pub(crate) object: ObjectName,
-    pub(crate) thread: u64,
-    pub(crate) guard: Option<Box<Guard>>,
-    pub(crate) release_on_cancel: Option<ReleaseOnCancel>,
+pub struct NewCall {
+    /// The object to call.
+    pub object: ObjectName,
+    /// The caller, as objects see it.
+    pub thread: u64,
+    /// The lock that must be held when the call runs.
+    pub guard: Option<Box<Guard>>,
+    /// What to call if the caller stops waiting.
+    pub release_on_cancel: Option<ReleaseOnCancel>,
     /// Create the object first, unless this proxy has done so in this cluster.
-    pub(crate) creation: Option<Creation>,
+    pub creation: Option<Creation>,
     /// Run the call even if its caller stops waiting before it is sent.
-    pub(crate) runs_if_abandoned: bool,
+    pub runs_if_abandoned: bool,
     /// Send the call only in the current session. If that ends first, the call fails.
-    pub(crate) same_session_only: bool,
+    pub same_session_only: bool,
     /// Record in the ledger what the call acquires or releases.
-    pub(crate) updates_ledger: bool,
-    pub(crate) method: String,
-    pub(crate) arguments: Bytes,
-    pub(crate) idempotency_key: Option<IdempotencyKey>,
+    pub updates_ledger: bool,
+    /// The name of the method.
+    pub method: String,
+    /// The encoded arguments.
+    pub arguments: Bytes,
+    /// Calls with the same key take effect once, even in different sessions.
+    pub idempotency_key: Option<IdempotencyKey>,
 }
 
 #[derive(Debug, Default)]

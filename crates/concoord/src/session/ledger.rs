@@ -89,7 +89,7 @@ pub enum KnownToken {
 
 /// Records what the callers of a session hold.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub struct Ledger {
     pub(super) declarations: &'static Declarations,
     objects: BTreeMap<ObjectName, ObjectRecord>,
     /// The calls that change the ledger and have not ended.
@@ -309,7 +309,7 @@ impl Ledger {
     }
 
     /// Returns the token of the caller's latest held entry.
-    pub(crate) fn token(&self, object: &ObjectName, caller: u64) -> KnownToken {
+    pub fn token(&self, object: &ObjectName, caller: u64) -> KnownToken {
         self.objects.get(object).map_or(KnownToken::NotHeld, |record| record.token(caller))
     }
 
@@ -326,7 +326,7 @@ impl Ledger {
     }
 
     /// Returns whether an entry of this object is lost, or may be.
-    pub(crate) fn is_lost(&self, object: &ObjectName, now: Duration) -> bool {
+    pub fn is_lost(&self, object: &ObjectName, now: Duration) -> bool {
         self.objects.get(object).is_some_and(|record| record.is_lost(now >= self.expires_at))
     }
 

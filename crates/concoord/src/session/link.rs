@@ -178,7 +178,7 @@ impl Connection {
 
 impl Session {
     /// Returns what the driver must do to get a connection.
-    pub(crate) fn dial(&mut self, now: Duration) -> Dial {
+    pub fn dial(&mut self, now: Duration) -> Dial {
         if !matches!(self.link, Link::Down) {
             return Dial::Idle;
         }
@@ -202,12 +202,12 @@ impl Session {
     }
 
     /// The `nth` name of the bootstrap was looked up.
-    pub(crate) fn name_looked_up(&mut self, nth: usize, found: Result<Vec<SocketAddr>, String>) {
+    pub fn name_looked_up(&mut self, nth: usize, found: Result<Vec<SocketAddr>, String>) {
         self.route.name_looked_up(nth, found);
     }
 
     /// The driver has connected to the address from [`Session::dial`].
-    pub(crate) fn connected(&mut self, now: Duration) {
+    pub fn connected(&mut self, now: Duration) {
         let Link::Connecting { address, within } = &self.link else { return };
         self.link = Link::Handshake { address: address.clone(), deadline: now + *within };
         self.output.clear();
@@ -227,7 +227,7 @@ impl Session {
     /// A client that has never reached its cluster gives up once all replicas have refused it for
     /// [`REFUSED`]: its address is probably wrong. Any other client continues, since its cluster
     /// may be restarting.
-    pub(crate) fn connect_failed(&mut self, now: Duration, error: &io::Error) {
+    pub fn connect_failed(&mut self, now: Duration, error: &io::Error) {
         let Link::Connecting { address, .. } = &self.link else { return };
         // A replica in this process that has ended never returns.
         if self.route.bootstrap().local.as_ref().is_some_and(MemoryConnector::is_closed) {
@@ -275,7 +275,7 @@ impl Session {
     }
 
     /// The connection could not be made, or broke.
-    pub(crate) fn connection_lost(&mut self, now: Duration, why: String) {
+    pub fn connection_lost(&mut self, now: Duration, why: String) {
         match &self.link {
             // After `close`, the driver still writes the output. Without a connection it can't.
             Link::Down => return self.output.clear(),
@@ -306,7 +306,7 @@ impl Session {
 
     /// Returns the number of the connection that [`Session::output`] is for. When it changes, the
     /// driver must close the previous connection.
-    pub(crate) const fn link_number(&self) -> u64 {
+    pub const fn link_number(&self) -> u64 {
         self.link_number
     }
 
@@ -348,12 +348,12 @@ impl Session {
     }
 
     /// Returns the bytes that wait for [`Session::write`].
-    pub(crate) fn output(&self) -> &[u8] {
+    pub fn output(&self) -> &[u8] {
         &self.output
     }
 
     /// The channel has taken this many bytes of the output.
-    pub(crate) fn written(&mut self, now: Duration, bytes: usize) {
+    pub fn written(&mut self, now: Duration, bytes: usize) {
         self.output.advance(bytes);
         self.flush(now);
         // The replica can't answer before it has received everything. Progress shows that it is
@@ -364,7 +364,7 @@ impl Session {
     }
 
     /// Processes what was read from the connection. Leaves an incomplete frame in `bytes`.
-    pub(crate) fn received(&mut self, now: Duration, bytes: &mut BytesMut) {
+    pub fn received(&mut self, now: Duration, bytes: &mut BytesMut) {
         let link = self.link_number;
         // A part of a large answer shows as well that the replica is alive.
         if let Link::Up(connection) = &mut self.link {
@@ -413,7 +413,7 @@ impl Session {
     }
 
     /// Returns the latest time for the next call of [`Session::wake`].
-    pub(crate) fn wake_at(&self) -> Option<Duration> {
+    pub fn wake_at(&self) -> Option<Duration> {
         let link_at = match &self.link {
             Link::Down | Link::Connecting { .. } => None,
             Link::Handshake { deadline, .. } => Some(*deadline),
@@ -433,7 +433,7 @@ impl Session {
     }
 
     /// Performs the actions that are due.
-    pub(crate) fn wake(&mut self, now: Duration) {
+    pub fn wake(&mut self, now: Duration) {
         if self.id.is_some() {
             self.ledger().check_expiry(now);
         }

@@ -57,7 +57,7 @@ pub enum ReleaseWhen {
 
 /// A call that may have acquired or taken something, and how to release that.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReleasableCall {
+pub struct ReleasableCall {
     release_on_cancel: ReleaseOnCancel,
     call: Call,
 }

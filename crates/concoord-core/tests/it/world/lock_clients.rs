@@ -4,32 +4,30 @@
 //! Each write appends the fencing token to a log that the lock guards. If two clients had held the
 //! lock at once, the tokens in the log would not be in order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use concoord_core::replica::Event;
-use concoord_protocol::call::SessionId;
-use concoord_protocol::call::{Call, CallId, ConnectionId, Guard, ObjectName, Outcome, Refusal};
-use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
-use concoord_protocol::value::{Arguments, Value};
+use concoord::without_io::{NewCall, Reply, value};
+use concoord::{Error, KnownToken, Loss};
+use concoord_protocol::call::{Guard, ObjectName, Refusal};
+use concoord_protocol::value::Value;
 
+use super::clients::{ClientId, Workload, new_call, object};
 use super::{SimEvent, Time, World};
-
-/// Owners of connections from this number on are lock clients.
-pub(super) const LOCK_CLIENTS: usize = 1_000_000;
 
 const SECOND: Time = 1_000_000;
 
 /// How long a session may be silent.
 pub(super) const SESSION_TIMEOUT: Time = 10 * SECOND;
 
-/// How long a lock client waits for an answer before it tries another replica.
-const RETRY_AFTER: Time = SECOND;
+/// The thread that makes the calls of a lock client.
+const THREAD: u64 = 1;
 
 #[derive(Default)]
 pub(super) struct LockClients {
     all: Vec<LockClient>,
-    /// The greatest token that any client has received.
-    greatest: u64,
+    /// The tokens that clients have received.
+    tokens: BTreeSet<u64>,
     /// Acknowledged writes: number and token.
     written: BTreeMap<i64, u64>,
     /// Numbers of refused writes.
@@ -40,135 +38,73 @@ pub(super) struct LockClients {
 }
 
 struct LockClient {
-    at: usize,
-    connection: ConnectionId,
-    session: Option<SessionId>,
-    opening: bool,
-    sequence: u64,
-    open: Option<Open>,
-    /// Replies of parked calls that the client has not acknowledged.
-    received: Vec<u64>,
-    /// The token held in the current session.
-    token: Option<u64>,
-    /// The token held in a session that has expired.
-    late: Option<u64>,
-    heard_at: Time,
-    /// When the pending keep-alive was sent.
-    asked_at: Option<Time>,
-    /// When the last confirmed keep-alive was sent. The session existed at some later time.
-    confirmed_at: Time,
-    /// The client does nothing until then.
-    stalled_until: Time,
-    timer: u64,
+    client: ClientId,
+    open: Option<LockCall>,
+    /// What the program has acquired and not released. It may be lost.
+    holding: Option<Holding>,
     left: usize,
 }
 
-/// A call without a reply.
-struct Open {
-    call: Call,
-    what: LockCall,
-    parked: bool,
-    cancelled: bool,
-    repeated: bool,
+#[derive(Clone, Copy)]
+struct Holding {
+    token: u64,
+    /// How many sessions of the client had ended before.
+    losses: u64,
+    /// Whether a write was refused, so that the program knows of its loss.
+    is_fenced: bool,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum LockCall {
     /// With the greatest token that any client had received when the call was made.
     Acquire {
         greatest: u64,
     },
-    /// Under the token of the current session, or of an expired one if `late`.
     Write {
         number: i64,
         token: u64,
-        late: bool,
     },
     Release,
 }
 
 impl World {
+    /// Adds a client that tries so many times to acquire the lock.
     pub(crate) fn add_lock_client(&mut self, times: usize) {
-        let client = self.lock_clients.all.len();
-        self.lock_clients.all.push(LockClient {
-            at: 0,
-            connection: ConnectionId(0),
-            session: None,
-            opening: false,
-            sequence: 0,
-            open: None,
-            received: Vec::new(),
-            token: None,
-            late: None,
-            heard_at: 0,
-            asked_at: None,
-            confirmed_at: 0,
-            stalled_until: 0,
-            timer: 0,
-            left: times,
-        });
-        self.connect_lock_client(client);
-        self.schedule_lock_client(client, 0);
+        let number = self.lock_clients.all.len();
+        let client = self.client_of(Workload::Lock(number));
+        self.lock_clients.all.push(LockClient { client, open: None, holding: None, left: times });
+        self.schedule(self.now, SimEvent::LockTimer(number));
     }
 
-    /// Lets lock clients finish what they have begun, and nothing more.
+    /// Lets lock clients finish what they have begun, and nothing more. Their sessions stay open.
     pub(crate) fn end_lock_clients(&mut self) {
         self.lock_clients.ending = true;
-        for client in 0..self.lock_clients.all.len() {
-            self.lock_clients.all[client].stalled_until = 0;
-            self.schedule_lock_client(client, 0);
+        for number in 0..self.lock_clients.all.len() {
+            self.pause_client(self.lock_clients.all[number].client, 0);
         }
     }
 
     pub(crate) fn are_lock_clients_done(&self) -> bool {
-        let is_done = |client: &LockClient| {
-            client.open.is_none() && client.token.is_none() && client.late.is_none()
-        };
-        self.lock_clients.all.iter().all(is_done)
+        self.lock_clients.all.iter().all(|this| this.open.is_none() && this.holding.is_none())
     }
 
     pub(super) fn has_parked(&self) -> bool {
-        let parked = |client: &LockClient| client.open.as_ref().is_some_and(|open| open.parked);
-        self.lock_clients.all.iter().any(parked)
+        self.lock_clients.all.iter().any(|this| self.waits_for_lock(this))
+    }
+
+    fn waits_for_lock(&self, this: &LockClient) -> bool {
+        matches!(this.open, Some(LockCall::Acquire { .. }))
+            && self.clients[this.client.0].latest_call.was_parked
     }
 
     /// Reads the log and the lock, and checks that writes are in order and that nobody holds the
     /// lock or waits for it.
     pub(crate) fn check_lock_clients(&mut self) {
-        let leader = self.leader();
-        let connection = self.connection();
-        self.request(leader, connection, Request::Open);
-        let opened = |answer: &Answer| matches!(answer, Answer::Opened(_));
-        self.run_until(SECOND, |world| world.answers(connection).any(opened));
-        let session = self.answers(connection).find_map(|answer| match answer {
-            Answer::Opened(session) => Some(*session),
-            _ => None,
-        });
-        let call = |sequence, object: ObjectName, method: &str| {
-            Request::Call(Call {
-                session: session.unwrap(),
-                sequence,
-                acked: 1,
-                object,
-                method: method.into(),
-                ..Call::default()
-            })
-        };
-        self.request(leader, connection, call(1, log(), "read"));
-        self.request(leader, connection, call(2, lock(), "__concoorddescribe__"));
-        let replies = |world: &Self| {
-            let reply = |answer: &Answer| match answer {
-                Answer::Reply { sequence, outcome: Outcome::Returned(bytes) } => {
-                    Some((*sequence, Value::decode(bytes).unwrap()))
-                }
-                _ => None,
-            };
-            world.answers(connection).filter_map(reply).collect::<BTreeMap<_, _>>()
-        };
-        self.run_until(SECOND, |world| replies(world).len() == 2);
-        let replies = replies(self);
-        self.check_written(&replies[&1]);
-        let said = format!("{:?}", replies[&2]);
+        let client = self.client();
+        let entries = self.call(client, log(), "read", vec![]).unwrap();
+        self.check_written(&entries);
+        let said = self.call(client, lock(), "__concoorddescribe__", vec![]).unwrap();
+        let said = format!("{said:?}");
         assert!(!said.contains("token"), "the lock is still held: {said}\n{}", self.dump());
         assert!(
             said.contains("(Str(\"parked\"), Int(0))"),
@@ -197,57 +133,32 @@ impl World {
         }
     }
 
-    fn schedule_lock_client(&mut self, client: usize, time: Time) {
-        let this = &mut self.lock_clients.all[client];
-        this.timer += 1;
-        let timer = this.timer;
-        self.schedule(self.now + time, SimEvent::LockTimer(client, timer));
-    }
-
-    /// Runs the periodic actions of a lock client.
-    pub(super) fn run_lock_client(&mut self, client: usize, timer: u64) {
-        let this = &self.lock_clients.all[client];
-        if this.timer != timer {
+    /// Lets a lock client stall, give up its `acquire`, or make its next call.
+    pub(super) fn run_lock_client(&mut self, number: usize) {
+        let next = self.now + SECOND / 20 + self.random.below(SECOND);
+        self.schedule(next, SimEvent::LockTimer(number));
+        let (ending, this) = (self.lock_clients.ending, &self.lock_clients.all[number]);
+        if self.is_client_paused(this.client) {
             return;
         }
-        if this.stalled_until > self.now {
-            let still = this.stalled_until - self.now;
-            return self.schedule_lock_client(client, still);
+        if !ending && self.random.chance(5) {
+            return self.stall(number);
         }
-        let next = SECOND / 20 + self.random.below(SECOND);
-        self.schedule_lock_client(client, next);
-        if !self.lock_clients.ending && self.random.chance(5) {
-            return self.stall(client);
-        }
-        let this = &self.lock_clients.all[client];
-        if self.now > this.heard_at + RETRY_AFTER {
-            return self.connect_lock_client(client);
-        }
-        if let Some(session) = this.session {
-            self.lock_clients.all[client].asked_at.get_or_insert(self.now);
-            self.send_lock_request(client, Request::KeepAlive(session));
-        }
-        let this = &mut self.lock_clients.all[client];
-        match (&mut this.open, this.session) {
-            (None, _) => self.continue_lock_client(client),
-            (Some(open), Some(session)) if open.parked && !open.cancelled => {
-                if !self.lock_clients.ending && self.random.chance(15) {
-                    open.cancelled = true;
-                    let cancelled = CallId { session, sequence: open.call.sequence };
-                    self.send_lock_request(client, Request::Cancel(cancelled));
-                }
+        match this.open {
+            None => self.next_lock_call(number),
+            Some(LockCall::Acquire { .. }) if !ending && self.random.chance(15) => {
+                self.give_up(number);
             }
-            (Some(_), _) => {}
+            Some(_) => {}
         }
     }
 
-    fn stall(&mut self, client: usize) {
+    fn stall(&mut self, number: usize) {
+        let this = &self.lock_clients.all[number];
+        let (client, holds, waits) =
+            (this.client, this.holding.is_some(), self.waits_for_lock(this));
         let time = self.random.below(25 * SECOND);
-        let this = &mut self.lock_clients.all[client];
-        this.stalled_until = self.now + time;
-        let holds = this.token.is_some();
-        let waits = this.open.as_ref().is_some_and(|open| open.parked);
-        self.schedule_lock_client(client, time);
+        self.pause_client(client, time);
         if holds {
             self.record("holder stalled");
         }
@@ -256,92 +167,34 @@ impl World {
         }
     }
 
-    /// Connects to any replica and repeats the open call there.
-    fn connect_lock_client(&mut self, client: usize) {
-        let at = self.random.below(self.nodes.len() as u64) as usize;
-        self.count += 1;
-        let connection = ConnectionId(self.count);
-        let this = &mut self.lock_clients.all[client];
-        let before = (this.at, this.connection);
-        (this.at, this.connection, this.opening) = (at, connection, false);
-        (this.heard_at, this.asked_at) = (self.now, None);
-        self.owner.remove(&before.1);
-        self.owner.insert(connection, LOCK_CLIENTS + client);
-        let incarnation = self.nodes[before.0].incarnation;
-        self.schedule(
-            self.now + 50,
-            SimEvent::Input(before.0, incarnation, Event::Disconnected(before.1)),
-        );
-        let hello = ClientHello::default();
-        let replica_there = self.nodes[at].replica.as_ref().filter(|_| !self.is_paused(at));
-        let greeted = replica_there.map(|replica| replica.answer_client_hello(&hello));
-        if !matches!(greeted, Some(Welcome::Client { .. })) {
-            return;
-        }
-        let this = &mut self.lock_clients.all[client];
-        let (Some(session), Some(open)) = (this.session, &mut this.open) else {
-            return self.continue_lock_client(client);
-        };
-        let parked = open.parked;
-        open.repeated = true;
-        let request = if open.cancelled {
-            Request::Cancel(CallId { session, sequence: open.call.sequence })
-        } else {
-            Request::Call(open.call.clone())
-        };
-        self.send_lock_request(client, request);
-        if parked {
-            self.record("parked call repeated");
-        }
+    /// Stops waiting for an `acquire`. The session must release the lock if it comes nevertheless.
+    fn give_up(&mut self, number: usize) {
+        let this = &mut self.lock_clients.all[number];
+        this.open = None;
+        let client = this.client;
+        self.abandon_latest_call(client);
     }
 
-    fn send_lock_request(&mut self, client: usize, request: Request) {
-        let this = &self.lock_clients.all[client];
-        let (at, connection) = (this.at, this.connection);
-        let when = self.now + 30 + self.random.below(300);
-        if self.random.chance(3) {
-            let again = when + self.random.below(1000);
-            self.schedule(again, SimEvent::ToReplica(at, connection, request.clone()));
-        }
-        self.schedule(when, SimEvent::ToReplica(at, connection, request));
-    }
-
-    /// Makes the next call.
-    fn continue_lock_client(&mut self, client: usize) {
+    fn next_lock_call(&mut self, number: usize) {
         let ending = self.lock_clients.ending;
-        let this = &mut self.lock_clients.all[client];
-        if this.open.is_some() || this.opening {
-            return;
-        }
-        let idle = this.token.is_none() && this.late.is_none() && (this.left == 0 || ending);
-        if this.session.is_none() {
-            if !idle {
-                this.opening = true;
-                self.send_lock_request(client, Request::Open);
+        let this = &self.lock_clients.all[number];
+        match this.holding {
+            // A holder that has lost its session does not notice, and writes until it is refused.
+            Some(Holding { token, is_fenced: false, .. })
+                if self.has_lost_session(this) || !ending && self.random.chance(60) =>
+            {
+                self.write(number, token);
             }
-            return;
-        }
-        if let Some(token) = this.token {
-            if !ending && self.random.chance(60) {
-                return self.write(client, token, false);
+            Some(_) => {
+                self.start_lock_call(number, LockCall::Release, lock_call("release", vec![]));
             }
-            let guard = Some(token);
-            return self.make_lock_call(
-                client,
-                LockCall::Release,
-                lock(),
-                "release",
-                vec![],
-                guard,
-            );
+            None if this.left > 0 && !ending => self.acquire(number),
+            None => {}
         }
-        if let Some(token) = this.late {
-            return self.write(client, token, true);
-        }
-        if idle {
-            return;
-        }
-        this.left -= 1;
+    }
+
+    fn acquire(&mut self, number: usize) {
+        self.lock_clients.all[number].left -= 1;
         let arguments = match self.random.below(5) {
             0 => vec![Value::Bool(false)],
             1 | 2 => {
@@ -350,192 +203,134 @@ impl World {
             }
             _ => vec![],
         };
-        let what = LockCall::Acquire { greatest: self.lock_clients.greatest };
-        self.make_lock_call(client, what, lock(), "acquire", arguments, None);
+        let greatest = self.lock_clients.tokens.last().copied().unwrap_or_default();
+        let call = lock_call("acquire", arguments);
+        self.start_lock_call(number, LockCall::Acquire { greatest }, call);
+        // The call and its cancellation are under way together.
+        if self.random.chance(5) {
+            self.give_up(number);
+        }
     }
 
-    fn write(&mut self, client: usize, token: u64, late: bool) {
+    fn write(&mut self, number: usize, token: u64) {
         self.lock_clients.numbers += 1;
-        let number = self.lock_clients.numbers;
-        let entry = vec![Value::Int(token as i64), Value::Int(number)];
-        let what = LockCall::Write { number, token, late };
-        self.make_lock_call(client, what, log(), "append", vec![Value::List(entry)], Some(token));
-    }
-
-    fn make_lock_call(
-        &mut self,
-        client: usize,
-        what: LockCall,
-        object: ObjectName,
-        method: &str,
-        positional: Vec<Value>,
-        guard: Option<u64>,
-    ) {
-        let this = &mut self.lock_clients.all[client];
-        this.sequence += 1;
-        let call = Call {
-            session: this.session.unwrap(),
-            sequence: this.sequence,
-            acked: this.sequence,
-            received: std::mem::take(&mut this.received),
-            thread: 1,
-            guard: guard.map(|token| Box::new(Guard { object: lock(), token })),
-            idempotency_key: None,
-            object,
-            method: method.into(),
-            arguments: Arguments { positional, keyword: vec![] }.encode().unwrap(),
+        let write = LockCall::Write { number: self.lock_clients.numbers, token };
+        let entry = vec![Value::Int(token as i64), Value::Int(self.lock_clients.numbers)];
+        let call = NewCall {
+            thread: THREAD,
+            guard: Some(Box::new(Guard { object: lock(), token })),
+            ..new_call(log(), "append", vec![Value::List(entry)])
         };
-        let request = Request::Call(call.clone());
-        this.open = Some(Open { call, what, parked: false, cancelled: false, repeated: false });
-        self.send_lock_request(client, request);
+        self.start_lock_call(number, write, call);
     }
 
-    pub(super) fn handle_lock_answer(
-        &mut self,
-        client: usize,
-        connection: ConnectionId,
-        answer: Answer,
-    ) {
-        let this = &mut self.lock_clients.all[client];
-        if this.connection != connection {
-            return;
-        }
-        if this.stalled_until > self.now {
-            // A stalled client reads its answers when it continues.
-            let when = this.stalled_until;
-            return self
-                .schedule(when, SimEvent::ToClient(LOCK_CLIENTS + client, connection, answer));
-        }
-        match answer {
-            Answer::Opened(session) if this.opening => {
-                this.heard_at = self.now;
-                (this.opening, this.session, this.sequence) = (false, Some(session), 0);
-                self.continue_lock_client(client);
-            }
-            Answer::Alive(_) => {
-                this.heard_at = self.now;
-                this.confirmed_at = this.asked_at.take().unwrap_or(this.confirmed_at);
-            }
-            Answer::Parked { sequence } => {
-                this.heard_at = self.now;
-                if let Some(open) = this.open.as_mut().filter(|it| it.call.sequence == sequence) {
-                    open.parked = true;
-                }
-            }
-            Answer::Expired(session) if this.session == Some(session) => {
-                self.expire_lock_client(client);
-            }
-            Answer::Reply { sequence, outcome } => {
-                this.heard_at = self.now;
-                let Some(open) = this.open.take_if(|open| open.call.sequence == sequence) else {
-                    return;
-                };
-                if outcome == Outcome::Refused(Refusal::SessionExpired) {
-                    this.open = Some(open);
-                    return self.expire_lock_client(client);
-                }
-                if open.parked || open.repeated {
-                    this.received.push(sequence);
-                }
-                self.finish_lock_call(client, &open, &outcome);
-                if self.random.chance(70) {
-                    self.continue_lock_client(client);
-                }
-            }
-            _ => {}
-        }
+    fn start_lock_call(&mut self, number: usize, what: LockCall, call: NewCall) {
+        self.lock_clients.all[number].open = Some(what);
+        let client = self.lock_clients.all[number].client;
+        self.start_call(client, call);
     }
 
-    /// Handles the end of the session: the client loses the lock, and its open call.
-    fn expire_lock_client(&mut self, client: usize) {
-        let this = &mut self.lock_clients.all[client];
-        this.session = None;
-        this.received.clear();
-        let (held, waited) = (this.token.take(), this.open.take());
-        this.late = held.or(this.late);
-        if held.is_some() {
-            self.record("holder expired");
-        }
-        if waited.is_some_and(|open| open.parked) {
-            self.record("waiter expired");
-        }
-        self.connect_lock_client(client);
+    fn losses(&self, client: ClientId) -> u64 {
+        self.clients[client.0].session.health(Duration::from_micros(self.now)).losses
     }
 
-    /// Checks that no client may rely on a token that is older than that of another holder. A
-    /// client may rely on its token for the session timeout, counted from when it sent its last
-    /// confirmed keep-alive. A stalled client can receive its token after its successor does.
-    fn assert_one_holder(&self) {
-        let all = &self.lock_clients.all;
-        let newest = all.iter().filter_map(|client| client.token).max();
-        for (client, LockClient { token, open, confirmed_at, .. }) in all.iter().enumerate() {
-            let releases = open.as_ref().is_some_and(|open| matches!(open.what, LockCall::Release));
-            let relies = token.is_some() && !releases && self.now < confirmed_at + SESSION_TIMEOUT;
+    /// Whether the session has ended in which the client acquired the lock.
+    fn has_lost_session(&self, this: &LockClient) -> bool {
+        this.holding.is_some_and(|holding| holding.losses != self.losses(this.client))
+    }
+
+    /// Checks that no ledger tells its program that it holds the lock under an outdated token. A
+    /// stalled client can receive its token after its successor does.
+    fn assert_one_holder(&mut self) {
+        let newest = self.lock_clients.tokens.last().copied();
+        let mut is_doubted = false;
+        for (number, this) in self.lock_clients.all.iter().enumerate() {
+            let ledger = self.clients[this.client.0].session.shared_ledger().lock().unwrap();
+            let KnownToken::Known(token) = ledger.token(&lock(), THREAD) else { continue };
+            is_doubted |= Some(token) != newest;
             assert!(
-                !relies || *token == newest,
-                "client {client} believes to hold the lock with {token:?}, after {newest:?}"
+                Some(token) == newest || ledger.is_lost(&lock(), Duration::from_micros(self.now)),
+                "client {number} believes to hold the lock with {token}, after {newest:?}"
             );
         }
-        let holders = all.iter().filter(|client| client.token == newest);
-        assert_eq!(holders.count(), 1, "two clients have the token {newest:?}");
+        if is_doubted {
+            self.record("outdated token doubted");
+        }
     }
 
-    fn finish_lock_call(&mut self, client: usize, open: &Open, outcome: &Outcome) {
-        let returned = match outcome {
-            Outcome::Returned(bytes) => Some(Value::decode(bytes).unwrap()),
-            Outcome::Refused(_) | Outcome::Raised(_) => None,
-        };
-        let fenced = matches!(outcome, Outcome::Refused(Refusal::Fenced { .. }));
-        let this = &mut self.lock_clients.all[client];
-        match (open.what, returned) {
-            (LockCall::Acquire { greatest }, Some(Value::Int(token))) => {
+    pub(super) fn finish_lock_call(&mut self, number: usize, reply: Result<Reply, Error>) {
+        let this = &self.lock_clients.all[number];
+        let (client, waited) = (this.client, self.waits_for_lock(this));
+        let (is_late, losses) = (self.has_lost_session(this), self.losses(client));
+        let this = &mut self.lock_clients.all[number];
+        let what = this.open.take().unwrap();
+        match (what, reply.clone().and_then(value)) {
+            (LockCall::Acquire { greatest }, Ok(Value::Int(token))) => {
                 let token = u64::try_from(token).unwrap();
                 assert!(token > greatest, "token {token} after {greatest}");
-                this.token = Some(token);
+                assert!(self.lock_clients.tokens.insert(token), "two have the token {token}");
+                if self.lock_clients.tokens.last() != Some(&token) {
+                    self.record("token received after its successor");
+                }
                 self.assert_one_holder();
-                if open.cancelled {
-                    self.record("acquire cancelled too late");
+                if !self.lock_clients.ending && self.random.chance(5) {
+                    // The program is interrupted just as the reply arrives.
+                    self.record("token not delivered");
+                    self.with_session(client, |it, now| it.release_undelivered(now, reply));
                 } else {
-                    self.lock_clients.greatest = self.lock_clients.greatest.max(token);
-                    self.record(if open.parked {
+                    let holding = Holding { token, losses, is_fenced: false };
+                    self.lock_clients.all[number].holding = Some(holding);
+                    self.record(if waited {
                         "lock acquired after waiting"
                     } else {
                         "lock acquired at once"
                     });
                 }
             }
-            (LockCall::Acquire { .. }, Some(Value::Bool(false))) => {
-                self.record(if open.parked { "acquire timed out" } else { "lock not acquired" });
+            (LockCall::Acquire { .. }, Ok(Value::Bool(false))) => {
+                self.record(if waited { "acquire timed out" } else { "lock not acquired" });
             }
-            (LockCall::Acquire { .. }, None)
-                if open.cancelled && *outcome == Outcome::Refused(Refusal::Cancelled) =>
-            {
-                self.record("acquire cancelled");
+            (LockCall::Acquire { .. }, Err(Error::SessionExpired)) if waited => {
+                self.record("waiter expired");
             }
-            (LockCall::Write { number, token, late: false }, Some(Value::Int(_))) => {
+            (LockCall::Acquire { .. }, Err(Error::SessionExpired | Error::Unreachable { .. }))
+            | (LockCall::Write { .. }, Err(Error::SessionExpired)) => {}
+            (LockCall::Write { number, token }, Ok(Value::Int(_))) => {
+                assert!(!is_late, "a write ran under token {token}, whose session was over");
                 self.lock_clients.written.insert(number, token);
             }
-            (LockCall::Write { number, late: true, .. }, None) if fenced => {
-                this.late = None;
+            (LockCall::Write { number, .. }, Err(Error::Refusal(Refusal::Fenced { .. })))
+                if is_late =>
+            {
+                this.holding.as_mut().unwrap().is_fenced = true;
                 self.lock_clients.refused.push(number);
                 self.record("late write refused");
             }
-            (LockCall::Write { late: true, token, .. }, Some(_)) => {
-                panic!("a write ran under token {token}, whose session was over");
+            (LockCall::Release, Ok(Value::None)) if !is_late => this.holding = None,
+            (LockCall::Release, Err(Error::Lost { why: Loss::SessionEnded, .. })) if is_late => {
+                this.holding = None;
+                self.record("holder expired");
             }
-            (LockCall::Release, Some(Value::None)) => this.token = None,
-            (LockCall::Write { .. } | LockCall::Release, None) if fenced => {
+            (_, Err(Error::Lost { .. } | Error::Refusal(Refusal::Fenced { .. }))) => {
                 panic!("the lock was lost while the session lived\n{}", self.dump());
             }
-            (_, _) => panic!("{} ended as {outcome:?}", open.call.method),
+            (_, other) => panic!("{what:?} ended as {other:?}\n{}", self.dump()),
+        }
+        if self.random.chance(70) {
+            self.next_lock_call(number);
         }
     }
 }
 
+/// Returns a call of the lock. The session records it in its ledger, as it does for a program.
+fn lock_call(method: &str, arguments: Vec<Value>) -> NewCall {
+    NewCall { thread: THREAD, updates_ledger: true, ..new_call(lock(), method, arguments) }
+}
+
 fn lock() -> ObjectName {
-    ObjectName { class: "concoord.object.lock.Lock".into(), name: "l".into() }
+    object("concoord.object.lock.Lock", "l")
 }
 
 fn log() -> ObjectName {
-    ObjectName { class: "concoord.object.log.Log".into(), name: "l".into() }
+    object("concoord.object.log.Log", "l")
 }

@@ -145,6 +145,7 @@ impl World {
         self.nodes[node].disk.end = Some(end);
         self.nodes[node].paused_until = 0;
         self.break_streams(node);
+        self.close_connections(node, end);
         self.report_death(node);
     }
 
