@@ -6,9 +6,9 @@ use concoord::{Client, Error, Options as ClientOptions};
 use concoord_json::{AsJson, arguments, exception_to_json, to_json};
 use serde_json::json;
 
+use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure};
-use super::objects::full_class;
 use super::output::{say_json, say_json_line};
 use super::parse::seconds;
 
@@ -25,8 +25,8 @@ pub(crate) struct Options {
     arguments: String,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Name of the class, such as booking.Booking; built-in ones may be short, such as Lock
-    /// [default: the first object of the cluster]
+    /// Name of the class, such as booking.Booking, Booking or Lock [default: the class of the
+    /// cluster's default object]
     #[arg(long)]
     class: Option<String>,
     /// Name of the object, which is created by its first call [default: the one without a name]
@@ -42,12 +42,13 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let arguments = arguments(&options.arguments).map_err(Failure::usage)?;
-    let client_options = ClientOptions {
-        timeout: options.timeout.min(CONNECT_TIMEOUT),
-        class: options.class.as_deref().map(full_class),
-        name: options.name.clone(),
+    let connect = |class| {
+        let timeout = options.timeout.min(CONNECT_TIMEOUT);
+        let client_options = ClientOptions { timeout, class, name: options.name.clone() };
+        Client::connect(&options.cluster.bootstrap(), client_options)
     };
-    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let class = options.class.as_ref().map(|name| dotted(name, || interfaces(&connect(None)?)));
+    let client = connect(class.transpose()?)?;
     let outcome = client.call_with(&options.method, &arguments, options.timeout, &mut || false);
     if options.json {
         match &outcome {

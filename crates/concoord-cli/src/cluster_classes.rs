@@ -1,7 +1,8 @@
 //! Reads the classes of a cluster, and resolves their short names.
 
 use concoord::{Arguments, Client, Value};
-use concoord_protocol::classes::{AmbiguousName, ClassList, Interfaces};
+use concoord_protocol::builtin;
+use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
 use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
@@ -9,10 +10,24 @@ use concoord_protocol::version::Version;
 use super::exit::{Exit, Failure};
 use super::objects::unexpected_answer;
 
-impl From<AmbiguousName> for Failure {
-    fn from(error: AmbiguousName) -> Self {
+impl From<NameError> for Failure {
+    fn from(error: NameError) -> Self {
         Self::new(Exit::Refused, error)
     }
+}
+
+/// Returns the dotted name of the class of an object. It calls `read` only for a short name that no
+/// built-in class has.
+pub(crate) fn dotted(
+    name: &str,
+    read: impl FnOnce() -> Result<Interfaces, Failure>,
+) -> Result<String, Failure> {
+    let only_built_in = Interfaces::default();
+    let resolved = only_built_in.resolve(name, Prefer::BuiltIn)?;
+    if name.is_empty() || name.contains('.') || builtin::interface(resolved).is_some() {
+        return Ok(resolved.into());
+    }
+    Ok(read()?.resolve(name, Prefer::BuiltIn)?.into())
 }
 
 /// Returns the interfaces and the former names. Every token may read them.

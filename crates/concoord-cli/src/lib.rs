@@ -8,6 +8,7 @@ mod admin;
 mod bench;
 mod call;
 mod check;
+mod classes;
 mod client_errors;
 mod cluster_classes;
 mod cluster_options;
@@ -99,6 +100,8 @@ enum Command {
     Gateway(gateway::Options),
     /// Call a method of the object
     Call(call::Options),
+    /// List the classes of a cluster and their code, or write their stored source
+    Classes(classes::Options),
     /// List, show or remove the objects of a cluster
     Objects(objects::Options),
     /// List holders and waiters of locks and other objects
@@ -112,7 +115,7 @@ enum Command {
     Object(object::Options),
     /// Find code in a Python class that is not deterministic, and state that can't be saved
     Check(check::Options),
-    /// Switch a running cluster to a new version of its Python class
+    /// Add, rename or remove classes, or switch a running cluster to their new version
     Upgrade(upgrade::Options),
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
@@ -206,6 +209,7 @@ fn run(
         Some(Command::Members(options)) => members::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Call(options)) => call::run(&options),
+        Some(Command::Classes(options)) => classes::run(&options),
         Some(Command::Objects(options)) => objects::run(&options),
         Some(Command::Locks(options)) => locks::run(&options),
         Some(Command::Snapshot(command)) => snapshot::run(&command, python),

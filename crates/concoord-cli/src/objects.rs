@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
+use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
+use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure};
 use super::holders;
@@ -45,7 +47,7 @@ enum Action {
 
 #[derive(Debug, clap::Args)]
 struct Object {
-    /// Name of the class, such as booking.Booking; built-in ones may be short, such as Lock
+    /// Name of the class, such as booking.Booking, Booking or Lock
     class: String,
     /// Name of the object [default: the one without a name]
     #[arg(default_value = "")]
@@ -53,8 +55,11 @@ struct Object {
 }
 
 impl Object {
-    fn name(&self) -> ObjectName {
-        ObjectName { class: full_class(&self.class), name: self.name.clone() }
+    fn name(&self, client: &Client) -> Result<ObjectName, Failure> {
+        Ok(ObjectName {
+            class: dotted(&self.class, || interfaces(client))?,
+            name: self.name.clone(),
+        })
     }
 }
 
@@ -66,9 +71,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     )?;
     match &options.action {
         None => list(&client, options, ""),
-        Some(Action::List { class }) => list(&client, options, &full_class(class)),
-        Some(Action::Show(object)) => show(&client, options, object.name()),
-        Some(Action::Remove(object)) => remove(&client, options, object.name()),
+        Some(Action::List { class }) => list(&client, options, class),
+        Some(Action::Show(object)) => show(&client, options, object.name(&client)?),
+        Some(Action::Remove(object)) => remove(&client, options, object.name(&client)?),
     }
 }
 
@@ -104,16 +109,32 @@ pub(crate) fn call_for_all(
     }
 }
 
-fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
+/// Returns the class and the name of each object of a class; of all classes if `class` is empty.
+pub(crate) fn names(
+    client: &Client,
+    class: &str,
+    timeout: Duration,
+) -> Result<Vec<ObjectName>, Failure> {
     let after = |last: Option<&Value>| vec![class.into(), last.cloned().unwrap_or(Value::None)];
-    let all = call_for_all(client, Operation::ListObjects.method(), after, options.timeout)?;
-    let mut objects = Vec::new();
-    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
-    for object in &all {
+    let all = call_for_all(client, Operation::ListObjects.method(), after, timeout)?;
+    let name_of = |object: &Value| {
         let Value::Tuple(names) = object else { return Err(unexpected_answer()) };
         let [class, name] = names.as_slice() else { return Err(unexpected_answer()) };
-        objects.push(json!({ "class": text(class), "name": text(name) }));
-        rows.push(vec![text(class), text(name)]);
+        Ok(ObjectName { class: text(class), name: text(name) })
+    };
+    all.iter().map(name_of).collect()
+}
+
+fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
+    let class = match class {
+        "" => String::new(),
+        name => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
+    };
+    let mut objects = Vec::new();
+    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
+    for ObjectName { class, name } in names(client, &class, options.timeout)? {
+        objects.push(json!({ "class": class, "name": name }));
+        rows.push(vec![class, name]);
     }
     say_result(options.json, &Json::Array(objects), &table(&rows));
     Ok(())
@@ -140,36 +161,13 @@ fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Fa
 
 fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
     let name = escape::line(&object.to_string());
-    let existed = call(client, object, "__concoordremove__", vec![], options.timeout)?;
+    let existed = call(client, object, Operation::Remove.method(), vec![], options.timeout)?;
     let existed = existed == Value::Bool(true);
     let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };
     say_result(options.json, &json!({ "removed": existed }), &done);
     Ok(())
 }
 
-/// Returns the full name of a class. A built-in class may be given without its module, in any case:
-/// `Lock` or `lock`.
-pub(crate) fn full_class(name: &str) -> String {
-    for class in concoord_protocol::builtin::class_names() {
-        if class.rsplit('.').next().is_some_and(|short| short.eq_ignore_ascii_case(name)) {
-            return class.to_owned();
-        }
-    }
-    name.to_owned()
-}
-
 pub(crate) fn unexpected_answer() -> Failure {
     Failure::failed("the replica sent an unexpected answer: it has another version")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn built_in_classes_may_be_given_without_their_module() {
-        assert_eq!(full_class("Lock"), "concoord.object.lock.Lock");
-        assert_eq!(full_class("booking.Booking"), "booking.Booking");
-        assert_eq!(full_class(""), "");
-    }
 }

@@ -35,6 +35,9 @@ pub(crate) enum Command {
     #[command(after_long_help = EXIT_CODES)]
     Save(Save),
     /// Start the first replica of a new cluster from a backup
+    ///
+    /// With -o of a Python class, all classes of the backup are migrated to the local files, and
+    /// those of -o that it lacks are added. The default class of the backup stays.
     #[command(after_long_help = EXIT_CODES)]
     Restore(Restore),
     /// Check a backup and show what it contains

@@ -1,7 +1,7 @@
 // The console: signs in, and refreshes members and objects once a second.
 
 import { $, duration, element, number, request, set, showList } from "./common.js";
-import { loadForms, select } from "./forms.js";
+import { loadForms, ownClasses, select } from "./forms.js";
 import { plot } from "./plots.js";
 
 /** Each shown object costs two reads per refresh. */
@@ -9,21 +9,26 @@ const OBJECTS_MAX = 20;
 
 /** Members answer at slightly different times, so a smaller lag means nothing under load. */
 const LAG_MIN = 100;
+/** Maximum number of classes in the heading. */
+const CLASSES_MAX = 3;
 
 /** The last answer of each member: its applied index, and the time. */
 const lastAnswers = new Map();
-let defaultClass;
+let isStarted = false;
 
 async function refreshMembers() {
   const status = await request("GET", "status");
   $("#sign-in").hidden = true;
   $("main").hidden = false;
-  if (!defaultClass) {
-    defaultClass = status.class;
+  if (!isStarted) {
+    isStarted = true;
     repeat(refreshObjects, 1000, showObjectsError);
-    repeat(() => loadForms(defaultClass), 3000, showObjectsError);
+    repeat(() => loadForms(status.class), 3000, showObjectsError);
   }
-  set($("#cluster"), `${status.class} · cluster ${status.cluster}`);
+  const classes = [...new Set([status.class, ...ownClasses()])].filter(Boolean);
+  const more = classes.length > CLASSES_MAX ? ` and ${classes.length - CLASSES_MAX} more` : "";
+  const title = classes.slice(0, CLASSES_MAX).join(", ") || "only built-in classes";
+  set($("#cluster"), `${title}${more} · cluster ${status.cluster}`);
   const ready = status.members.filter((member) => member.status?.ready).length;
   const voters = status.members.filter((member) => member.role !== "learner");
   const serves = ready > 0 && 2 * voters.filter((member) => member.status).length > voters.length;

@@ -16,9 +16,12 @@ export async function loadForms(defaultClass) {
   api = await request("GET", "openapi.json");
   const option = ({ name }) => element("option", {}, name);
   showList($("#class"), api.tags, (tag) => tag.name, option, () => {});
-  if (isFirst) $("#class").value = nameOf(defaultClass);
+  if (isFirst) $("#class").value = nameOf(defaultClass) ?? api.tags[0].name;
   showForms();
 }
+
+/** Returns the dotted names of the classes that are not built in. */
+export const ownClasses = () => (api?.tags ?? []).filter((tag) => tag["x-built-in"] === false).map((tag) => tag["x-class"]);
 
 /** Shows the forms of an object. */
 export function select(className, name) {

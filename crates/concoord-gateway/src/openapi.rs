@@ -17,9 +17,12 @@ pub(crate) fn document(classes: &Classes) -> Json {
     let mut tags = Vec::new();
     for interface in classes.all() {
         let class = classes.name_of(interface);
-        tags.push(
-            json!({ "name": class, "description": interface.doc, "x-class": interface.class }),
-        );
+        tags.push(json!({
+            "name": class,
+            "description": interface.doc,
+            "x-class": interface.class,
+            "x-built-in": builtin::interface(&interface.class).is_some(),
+        }));
         for method in interface.methods.iter().filter(|method| is_callable(&method.name)) {
             let path = format!("/v1/call/{class}/{}", method.name);
             document["paths"][&path]["post"] = operation(class, interface, method);

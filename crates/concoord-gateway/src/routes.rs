@@ -98,7 +98,7 @@ impl Gateway {
             }
             ("GET", ["watch", class]) => {
                 let [name] = parameters(head, ["name"])?;
-                let class = token_client.classes().await?.find(class)?.class.clone();
+                let class = token_client.classes_with(class).await?.find(class)?.class.clone();
                 let object = ObjectName { class, name: name.unwrap_or_default() };
                 return watch::start(Rc::clone(token_client), object, self.config.timeout).await;
             }
@@ -121,7 +121,7 @@ impl Gateway {
             }
             ("GET", ["objects", class]) => {
                 let [name] = parameters(head, ["name"])?;
-                let classes = token_client.classes().await?;
+                let classes = token_client.classes_with(class).await?;
                 overview::describe(token_client, classes.find(class)?, name.unwrap_or_default())
                     .await?
             }
@@ -161,7 +161,8 @@ impl Gateway {
             Some(body) => Some(token_client.budget.read(body).await?),
             None => None,
         };
-        let call = HttpCall::parse(head, body, &token_client.classes().await?, class_and_method)?;
+        let classes = token_client.classes_with(class_and_method.0).await?;
+        let call = HttpCall::parse(head, body, &classes, class_and_method)?;
         let text = call.run(token_client, session, self.config.timeout).await?;
         Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
     }

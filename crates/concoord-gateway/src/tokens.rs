@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options};
 use concoord_auth::{TOKEN_BYTES_MAX, Token};
-use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
-use concoord_protocol::code::Code;
+use concoord_protocol::classes::{Interfaces, Prefer};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 use hyper::http::request::Parts;
@@ -59,9 +58,9 @@ pub(crate) struct TokenClient {
     hosted: RefCell<Option<(Instant, Classes)>>,
 }
 
-/// The interfaces of the hosted and the built-in classes.
+/// The interfaces of all classes of the cluster.
 #[derive(Clone)]
-pub(crate) struct Classes(Rc<[Interface]>);
+pub(crate) struct Classes(Rc<Interfaces>);
 
 impl Tokens {
     pub(crate) fn new(bootstrap: Bootstrap) -> Self {
@@ -141,6 +140,16 @@ impl TokenClient {
             // Concurrent requests use the old interfaces, so that only this one reads them.
             *read_at = Instant::now();
         }
+        self.read_classes().await
+    }
+
+    /// Returns the classes. Reads them again if they lack this one, which may have just been added.
+    pub(crate) async fn classes_with(&self, name: &str) -> Result<Classes, Problem> {
+        let classes = self.classes().await?;
+        if classes.find(name).is_ok() { Ok(classes) } else { self.read_classes().await }
+    }
+
+    async fn read_classes(&self) -> Result<Classes, Problem> {
         let classes = Classes::read(&self.client).await?;
         self.hosted.replace(Some((Instant::now(), classes.clone())));
         Ok(classes)
@@ -150,28 +159,23 @@ impl TokenClient {
 impl Classes {
     /// Reads the interfaces. Like any read, this renews the session of the client at the leader.
     pub(crate) async fn read(client: &Client) -> Result<Self, Problem> {
-        let code = client
+        let value = client
             .call(Operation::GetInterfaces.method(), &Arguments::default())
             .await
             .map_err(unavailable)?;
-        let code = Code::from_value(&code)
+        let interfaces = Interfaces::from_value(&value)
             .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
-        Ok(Self(code.interfaces.into()))
+        Ok(Self(interfaces.into()))
     }
 
     /// Returns all classes, the hosted ones first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Interface> {
-        let built_in = builtin::class_names().filter_map(builtin::interface);
-        self.0.iter().chain(built_in.map(|interface| -> &Interface { interface }))
+        self.0.all()
     }
 
-    /// Finds a class by its dotted name, or by its name without the module.
+    /// Finds a class by a present or former name, with or without the module.
     pub(crate) fn find(&self, name: &str) -> Result<&Interface, Problem> {
-        let found = self.all().find(|it| it.class == name || it.class_name() == name);
-        found.ok_or_else(|| {
-            let known: Vec<&str> = self.all().map(Interface::class_name).collect();
-            ProblemKind::NotFound.with(format!("no class {name:?}; there are {}", known.join(", ")))
-        })
+        self.0.find(name, Prefer::First).map_err(|error| ProblemKind::NotFound.with(error))
     }
 
     /// Returns the shortest name under which [`Classes::find`] finds this class.

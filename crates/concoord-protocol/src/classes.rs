@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use self::names::{AmbiguousName, Interfaces, Prefer, READY_MADE};
+pub use self::names::{Interfaces, NameError, Prefer, READY_MADE};
 use crate::code::Code;
 use crate::interface::Interface;
 use crate::value::{Arguments, Value};

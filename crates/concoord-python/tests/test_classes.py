@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from dev import Api
 from test_upgrade import Site, until
 
 import concoord
-from concoord.exception import ObjectRemovedError, RefusedError
+from concoord.aio.ratelimiter import RateLimiter as AsyncRateLimiter
+from concoord.exception import ConcoordError, ObjectRemovedError, RefusedError
+from concoord.proxy.ratelimiter import RateLimiter
+from concoord.proxy.schedule import Schedule
 
 SCHEDULE = "concoord.object.schedule.Schedule"
 COUNTER = "concoord.object.counter.Counter"
@@ -80,6 +86,29 @@ class Classes(Site):
 
     def connect(self, cls: str, name: str = "lobby"):
         return concoord.connect(self.address(), cls=cls, name=name)
+
+    def own_classes(self) -> dict[str, int]:
+        classes = self.json("classes")["classes"]
+        return {each["name"]: each["objects"] for each in classes if each["kind"] != "built-in"}
+
+    def token(self, *rights: str) -> str:
+        return self.command("dev", "key", "client", "app", *rights).communicate()[0].strip()
+
+    @contextlib.contextmanager
+    def gateway(self, *rights: str):
+        words = ("gateway", "-b", self.address(), "--listen", "127.0.0.1:0")
+        with self.command("dev", *words) as process:
+            try:
+                yield Api(process.stdout.readline().split()[-1], self.token(*rights))
+            finally:
+                process.kill()
+
+    def restart(self, *options: str) -> list[str]:
+        """Restart the first replica. Return its new warnings."""
+        self.kill(0)
+        before = len(self.log(0))
+        self.start(0, *options)
+        return [line for line in self.log(0)[before:].splitlines() if "WARN" in line]
 
 
 @pytest.fixture
@@ -174,13 +203,144 @@ def test_last_class_goes_with_its_parked_calls_and_comes_back(site: Classes) -> 
         assert site.json(*words)["removed"] == ["chat.Room"]
         with pytest.raises(ObjectRemovedError):
             parked.result(timeout=10)
-        with pytest.raises(RefusedError, match="only the built-in classes"):
+        with pytest.raises(RefusedError, match=r"concoord upgrade chat\.Room"):
             room.texts()
-    assert not site.json(*words)["upgraded"]
-    site.kill()
-    site.start(0, "--python", "/no/python")
-    site.kill()
-    site.start(0)
-    site.run("upgrade", "chat.Room")
-    with site.connect("chat.Room") as room:
+        assert not site.json(*words)["upgraded"]
+        site.run("upgrade", "chat.Room")
         assert room.texts() == []
+        room.post("new")
+    site.restart()
+    assert site.json("call", "texts", "--name", "lobby") == {"returned": ["new"]}
+    assert site.own_classes() == {"chat.Room": 1}
+
+
+def test_cluster_without_its_default_class_needs_no_python_and_gains_members(site: Classes) -> None:
+    site.host_room()
+    site.run("upgrade", "--remove", "Room", "--delete-objects")
+    (warning,) = site.restart("-o", "chat.Room")
+    assert "`concoord upgrade chat.Room` adds it" in warning
+    assert site.restart("--python", "/no/python") == []
+    site.start(1, "-b", site.address(0), "--python", "/no/python")
+    site.kill(1)
+    site.start(1, "--python", "/no/python")
+    assert site.json("call", "increment", "--class", "Counter")
+    assert "has no default class" in site.error("call", "texts")
+    assert site.json("status")["object"] == ""
+    assert site.json("objects") == [{"class": COUNTER, "name": ""}]
+    site.run("snapshot", "save", "../backup")
+    site.kill()
+    site.write(2, CART, "shop.py")
+    site.start(2, "-o", "shop.Cart", words=("snapshot", "restore", "../backup"))
+    assert site.json("call", "add", "--class", "Cart") == {"returned": 1}
+
+
+def test_replica_restarts_with_any_name_of_a_renamed_class(site: Classes) -> None:
+    site.host_room()
+    for where in (0, "dev"):
+        site.write(where, ROOM, "live.py")
+    site.run("upgrade", "--rename", "chat.Room=live.Room")
+    assert site.restart() == site.restart("-o", "live.Room") == []
+    (warning,) = site.restart("-o", "chat.Room")
+    assert "-o chat.Room" in warning
+    site.start(1, "-b", site.address(0), "-o", "chat.Room")
+    until(site.has_equal_digests)
+
+
+@pytest.mark.parametrize("first", [COUNTER, "chat.Room"])
+def test_restore_adds_classes_and_keeps_the_default_class(site: Classes, first: str) -> None:
+    for where in (0, 1):
+        site.write(where, ROOM, "chat.py")
+    site.write(1, CART, "shop.py")
+    site.start(0, "-o", first)
+    write, read = (["increment"], "getvalue") if first == COUNTER else (["post", '["a"]'], "texts")
+    site.run("call", *write)
+    saved = site.json("call", read)
+    site.run("snapshot", "save", "../backup")
+    site.kill()
+    site.start(1, "-o", "shop.Cart", "-o", SCHEDULE, words=("snapshot", "restore", "../backup"))
+    for count in (1, 2):
+        assert site.json("call", read) == saved
+        assert site.json("call", "add", "--class", "Cart") == {"returned": count}
+        assert site.json("objects", "list", "Schedule") == []
+        site.kill()
+        site.start(1)
+
+
+def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
+    site.host_room()
+    site.write("dev", ROOM.replace("Room", "Channel"), "chat.py")
+    site.run("upgrade", "shop.Cart", "Schedule", "--rename", "Room=Channel")
+    site.run("call", "texts", "--class", "Channel", "--name", "only read")
+    site.run("call", "post", '["a"]', "--class", "Room", "--name", "lobby")
+    listed = site.json("classes", "--write", "../copy")
+    assert listed["classes"][0] == {
+        "name": "chat.Channel",
+        "kind": "hosted",
+        "default": True,
+        "objects": 2,
+        "former_names": ["chat.Room"],
+    }
+    assert set(listed["code"]) == {"Python", "chat.py", "shop.py", "concoord/object/schedule.py"}
+    row = site.run("classes")[0].splitlines()[1].split()
+    assert row == ["chat.Channel", "hosted,", "default", "2", "chat.Room"]
+    assert not site.json("upgrade", "Cart", where="copy")["upgraded"]
+    assert "differs" in site.error("classes", "--write", "../0", code=1)
+    assert (site.folder / "0/chat.py").read_text() == ROOM
+
+
+def test_short_name_works_unless_it_is_ambiguous(site: Classes) -> None:
+    site.host_room()
+    site.write("dev", CART.replace("Cart", "Room") + CART.replace("Cart", "Counter"), "inn.py")
+    site.run("upgrade", "shop.Cart", "inn.Room", "inn.Counter")
+    (site.folder / "token").write_text(site.token("--call", "Cart/*"))
+    (site.folder / "token").chmod(0o600)
+    assert site.json("call", "add", "--class", "Cart", "--key", "../token") == {"returned": 1}
+    assert site.json("objects", "list", "Cart") == [{"class": "shop.Cart", "name": ""}]
+    assert site.json("objects", "show", "Counter")["class"] == COUNTER
+    assert site.json("objects", "remove", "Cart") == {"removed": True}
+    assert 'no class "Unknown"' in site.error("objects", "list", "Unknown")
+    for words in ["call", "add", "--class"], ["objects", "list"], ["upgrade", "--remove"]:
+        assert "write chat.Room or inn.Room" in site.error(*words, "Room")
+    assert (
+        "write chat.Room or inn.Room"
+        in site.command("dev", "object", "-o", "Room").communicate()[1]
+    )
+    site.command("dev", "object", "-o", "Cart").communicate()
+    assert "shop.Cart" in (site.folder / "dev/shopproxy.py").read_text()
+
+
+def test_gateway_and_old_tokens_follow_the_classes(site: Classes) -> None:
+    site.host_room()
+    with site.gateway("--call", "chat.Room/*", "--call", "Cart/*") as api:
+        assert api.ask("POST", "call/Room/post?name=a", ["old"]) is None
+        assert api.ask("POST", "call/Cart/add") == "404 not-found"
+        site.write("dev", ROOM.replace("Room", "Channel"), "chat.py")
+        site.run("upgrade", "shop.Cart", "--rename", "Room=Channel")
+        assert api.ask("POST", "call/Cart/add") == 1
+        for name in ("Room", "chat.Room", "Channel", "chat.Channel"):
+            assert api.ask("GET", f"call/{name}/texts?name=a") == ["old"]
+        site.run("upgrade", "--remove", "Channel", "--delete-objects")
+        assert api.ask("POST", "call/Channel/post", ["late"]) == "404 not-found"
+        until(lambda: api.ask("GET", "openapi.json")["tags"][0]["name"] == "Cart")
+
+
+def test_call_of_a_missing_ready_made_class_names_the_command(site: Classes) -> None:
+    site.start(0, "-o", COUNTER)
+    advice = r"add it with `concoord upgrade \S*(Schedule|RateLimiter)`"
+
+    async def acquire() -> None:
+        async with AsyncRateLimiter(site.address(), rate=1, per=1) as limiter:
+            await limiter.acquire()
+
+    with pytest.raises(ConcoordError, match=advice):
+        Schedule(site.address(), every=1)
+    with pytest.raises(ConcoordError, match=advice):
+        RateLimiter(site.address(), rate=1, per=1).acquire()
+    with pytest.raises(ConcoordError, match=advice):
+        asyncio.run(acquire())
+    assert f"`concoord upgrade {SCHEDULE}`" in site.error("call", "take", "--class", "Schedule")
+    assert f"`concoord upgrade {SCHEDULE}`" in site.error("objects", "remove", "Schedule", "x")
+    with site.gateway("--call", "*") as api:
+        connection = api.send("POST", "call/Schedule/take")
+        with contextlib.closing(connection):
+            assert "`concoord upgrade Schedule`" in json.load(connection.getresponse())["detail"]

@@ -119,7 +119,7 @@ def test_sets_have_the_same_order_on_old_and_joining_replicas(cluster: Cluster) 
             cluster.kill(turn)
 
 
-def test_backup_restores_only_a_cluster_with_the_same_class(
+def test_backup_keeps_its_default_class(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     (tmp_path / "tens.py").write_text(TENS)
@@ -138,11 +138,10 @@ def test_backup_restores_only_a_cluster_with_the_same_class(
         assert c.getvalue() == 17
         c.increment()
         assert c.getvalue() == 27
-    options = ["-a", cluster.host]
-    restore = ["snapshot", "restore", "backup", *options]
-    wrong = cluster.run(*restore, "-o", COUNTER, folder=tmp_path)
-    assert wrong.returncode == 1
-    assert "the backup is of tens.TenCounter" in wrong.stderr
+    cluster.restore(tmp_path / "backup", COUNTER, folder=tmp_path)
+    with concoord.connect(cluster.addresses[-1]) as c:
+        c.increment()
+        assert c.getvalue() == 27
 
 
 def test_call_that_crashes_its_worker_is_skipped(cluster: Cluster) -> None:

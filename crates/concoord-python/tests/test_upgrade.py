@@ -371,7 +371,7 @@ def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: S
     # A migration must not call `time.sleep`.
     slow = with_migration("import select", "select.select([], [], [], 3)", source=with_set)
     with site.begin_upgrade(slow, "--timeout", "15") as upgrade:
-        assert "Changing" in upgrade.stderr.readline()
+        assert "Calls wait" in upgrade.stderr.readline()
         site.start(1, "-b", site.address(0))
         assert upgrade.wait() == 0, upgrade.stderr.read()
 

@@ -29,6 +29,9 @@ pub(crate) struct Catalog {
     pub(crate) embedded: Vec<Interface>,
     /// The present name for each former name.
     pub(super) renamed: BTreeMap<String, String>,
+    /// The default class that was removed. It is the default again if it returns, since clients
+    /// that connected before its removal don't name it in their calls.
+    pub(super) removed_default: String,
 }
 
 /// A class of the cluster.
@@ -113,7 +116,11 @@ impl Catalog {
         all.extend(self.own_classes().map(|class| class.interface));
         let similar = all.iter().filter(|it| it.class_name() == short).map(|it| it.class.as_str());
         let advice = match (name.as_str(), &*similar.collect::<Vec<_>>().join(" or ")) {
-            ("", _) => "has no default class: name one".into(),
+            ("", _) => format!(
+                "has no default class since {removed} was removed: name another class, or add it \
+                 with `concoord upgrade {removed}`",
+                removed = self.removed_default
+            ),
             (_, "") => format!("has no class {name}: add it with `concoord upgrade {name}`"),
             (_, similar) if name == short => format!("has no class {name}: use {similar}"),
             (_, similar) => format!(
@@ -151,7 +158,7 @@ impl Catalog {
             next.embedded.retain(|interface| interface.class != *name);
             next.renamed.retain(|old, new| old != name && new != name);
             if next.default_class == *name {
-                next.default_class.clear();
+                next.removed_default = std::mem::take(&mut next.default_class);
             }
         }
         let mut new_names = BTreeSet::new();
@@ -186,6 +193,9 @@ impl Catalog {
             return Err(UpgradeError::InvalidRequest);
         }
         next.check_names(is_built_in)?;
+        if next.own_classes().any(|class| class.name() == next.removed_default) {
+            next.default_class = std::mem::take(&mut next.removed_default);
+        }
         Ok(next)
     }
 

@@ -34,12 +34,16 @@ pub enum Prefer {
     First,
 }
 
-/// Several classes have a short name.
+/// Why a name stands for no class of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{name} is ambiguous: write {}", candidates.join(" or "))]
-pub struct AmbiguousName {
-    name: String,
-    candidates: Vec<String>,
+#[expect(missing_docs, reason = "the text of each variant describes it")]
+pub enum NameError {
+    #[error("{name} is ambiguous: write {}", candidates.join(" or "))]
+    Ambiguous { name: String, candidates: Vec<String> },
+    #[error("the cluster has no class {0}: add it with `concoord upgrade {0}`")]
+    NotAdded(String),
+    #[error("no class {name:?}; there are {}", known.join(", "))]
+    Unknown { name: String, known: Vec<String> },
 }
 
 impl Interfaces {
@@ -66,7 +70,7 @@ impl Interfaces {
     ///
     /// # Errors
     /// If several classes have that short name, and none is preferred.
-    pub fn resolve<'a>(&'a self, name: &'a str, prefer: Prefer) -> Result<&'a str, AmbiguousName> {
+    pub fn resolve<'a>(&'a self, name: &'a str, prefer: Prefer) -> Result<&'a str, NameError> {
         if name.contains('.') || self.get(name).is_some() {
             return Ok(name);
         }
@@ -82,11 +86,26 @@ impl Interfaces {
         match (matching.collect::<Vec<_>>().as_slice(), prefer) {
             ([], _) => Ok(READY_MADE.into_iter().find(|it| short(it) == name).unwrap_or(name)),
             ([class], _) | ([class, ..], Prefer::First) => Ok(class),
-            (all, Prefer::Nothing | Prefer::BuiltIn) => Err(AmbiguousName {
+            (all, Prefer::Nothing | Prefer::BuiltIn) => Err(NameError::Ambiguous {
                 name: name.into(),
                 candidates: all.iter().map(|it| (*it).into()).collect(),
             }),
         }
+    }
+
+    /// Returns the class with a name that may lack its module.
+    ///
+    /// # Errors
+    /// If the cluster has no such class, or several.
+    pub fn find(&self, name: &str, prefer: Prefer) -> Result<&Interface, NameError> {
+        let dotted = self.resolve(name, prefer)?;
+        self.get(dotted).ok_or_else(|| {
+            if READY_MADE.contains(&dotted) {
+                return NameError::NotAdded(short(dotted).into());
+            }
+            let known = self.all().map(|it| it.class_name().into()).collect();
+            NameError::Unknown { name: name.into(), known }
+        })
     }
 
     /// Encodes this as a [`Code`] with only interfaces. Former names follow it, if there are any:

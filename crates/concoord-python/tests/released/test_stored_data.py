@@ -147,6 +147,17 @@ def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored
     check_continuation(stored, gateway)
 
 
+def test_backup_gains_a_class(stored):
+    shutil.copy(HERE / "depot.py", stored.folder)
+    (stored.folder / "bell.py").write_text("class Bell:\n    def ring(self):\n        return 1\n")
+    stored.restore("-o", "bell.Bell")
+    gateway = stored.open_gateway()
+    check_values(stored, gateway)
+    with concoord.connect(stored.boot, cls="bell.Bell") as bell:
+        assert bell.ring() == 1
+    check_continuation(stored, gateway)
+
+
 def check_values(stored: Stored, gateway: Gateway) -> None:
     values = read_all(stored.session(), gateway)
     assert {place: values.get(place) for place in RECORDED["values"]} == RECORDED["values"]

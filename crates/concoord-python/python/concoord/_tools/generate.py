@@ -10,6 +10,7 @@ import ast
 import builtins
 import inspect
 import os
+import re
 import sys
 import typing
 from pathlib import Path
@@ -62,9 +63,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     log = print if options.verbose else lambda *_: None
     try:
-        log(f"Importing {options.objectname}")
-        cls = load_class(options.objectname)
-        interface = interface_of(cls)._replace(name=options.objectname)
+        name = _dotted(options.objectname)
+        log(f"Importing {name}")
+        cls = load_class(name)
+        interface = interface_of(cls)._replace(name=name)
         for method in interface.methods:
             log(f"  {method.name}{' (read-only)' if method.read_only else ''}")
         log("Creating the proxy")
@@ -74,6 +76,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 4 if isinstance(error, LoadError) else 1
     print("Client proxy file created with name: ", path)  # noqa: T201
     return 0
+
+
+def _dotted(name: str) -> str:
+    """Add the module to a short name, if one file of the current folder defines that class."""
+    if not name.isidentifier():
+        return name
+    definition = re.compile(rf"^class {name}\b".encode(), re.MULTILINE)
+    files = [
+        file for file in Path.cwd().glob("*.py") if os.access(file, os.R_OK) and file.is_file()
+    ]
+    texts = {file.stem: file.read_bytes() for file in files if not file.stem.endswith("proxy")}
+    found = sorted(f"{module}.{name}" for module, text in texts.items() if definition.search(text))
+    if len(found) > 1:
+        message = f"{name} is ambiguous: write {' or '.join(found)}"
+        raise LoadError(message)
+    return found[0] if found else name
 
 
 def write(cls: type, interface: Interface, base: str = "Proxy") -> Path:
