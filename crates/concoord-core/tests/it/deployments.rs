@@ -1,6 +1,7 @@
 //! The life of a deployment: founding, restarts at new addresses, and changes of the release.
 
 use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::view::View;
 
 use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, shuffled,
@@ -65,7 +66,26 @@ fn one_cluster_is_founded_moved_and_upgraded_under_faults() {
 /// It waited for ever to be added.
 #[test]
 fn old_replica_is_refused_if_the_version_is_raised_right_after_its_handshake() {
-    deployment(7931);
+    for seed in 0..10 {
+        let mut world = founders(seed, 3);
+        world.install(0, NEW);
+        world.install(1, NEW);
+        start_all(&mut world);
+        let old = world.add_node();
+        world.install(old, OLD);
+        // Its handshakes succeed, but it asks to join only after the pause.
+        world.start(old, vec![world.address(0), world.address(1)]);
+        world.pause(old, 60 * SECOND);
+        world.run_for(SECOND / 10);
+        world.remove(2, 0);
+        let is_raised = |view: View| view.version == NEW.max;
+        world.wait_for(20 * SECOND, |world| {
+            (0..2).all(|it| world.view_of(it).is_some_and(is_raised))
+        });
+        assert!(world.is_up(old));
+        world.pause(old, 0);
+        world.wait_for(5 * SECOND, |world| world.counts().contains_key("old release stopped"));
+    }
 }
 
 fn deployment(seed: u64) -> World {

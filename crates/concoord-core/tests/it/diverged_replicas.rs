@@ -51,7 +51,9 @@ fn diverge_and_check_recovery(world: &mut World, node: usize) {
     assert!(taken < 5 * SECOND, "it took {taken} us\n{}", world.dump());
     let (by, text) = reports(world)[known];
     assert_eq!(by, node, "{text}");
-    assert!(text.contains("at entry") && text.contains("a call of test.List.append"), "{text}");
+    // A read is in the log if it acknowledges the reply to a repeated call.
+    let names = |method| text.contains(&format!("a call of test.List.{method}"));
+    assert!(text.contains("at entry") && (names("append") || names("length")), "{text}");
     world.run_until(10 * SECOND, |world| world.id(node) != before && is_sound(world, replicas));
     assert!(is_sound(world, replicas), "{}", world.dump());
     assert_ne!(world.id(node), before, "it joins with a new id");
@@ -213,12 +215,33 @@ fn diverged_replicas_converge_under_faults() {
     for_seeds("diverged_replicas_converge_under_faults", &expected, diverge_under_faults);
 }
 
-/// The leader finds that a follower has diverged, and is paused. The follower leads before it knows
+/// The leader finds that a follower has diverged, and is cut off. The follower leads before it knows
 /// the first difference. With two voters its own digest was the reference, so it removed the other
 /// replica, and nobody served calls any more.
 #[test]
 fn diverged_leader_judges_no_other_replica() {
-    diverge_under_faults(4453);
+    let mut seen = 0;
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        world.hosted = true;
+        cluster(&mut world, 2);
+        let (leader, follower) = (world.leader(), world.follower());
+        let sound = world.id(leader);
+        world.skip_appends(follower, 1);
+        // After these calls both logs are equal, so the follower can be elected.
+        world.add_client(20);
+        world.wait_for(10 * SECOND, |world| world.reason(follower).contains("diverged"));
+        world.partition(leader, follower);
+        world.run_for(2 * SECOND);
+        world.heal();
+        world.run_until(4 * SECOND, |world| world.leads(follower));
+        seen += usize::from(world.leads(follower));
+        world.add_client(200);
+        world.wait_for(90 * SECOND, |world| is_sound(world, 2) && world.are_clients_done());
+        assert_eq!(world.id(leader), sound, "seed {seed}");
+        converge(&mut world);
+    }
+    assert!(seen > 0, "no diverged replica was elected");
 }
 
 /// The leader dies before the diverged follower has joined again.

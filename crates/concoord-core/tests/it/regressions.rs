@@ -444,3 +444,73 @@ fn client_that_waits_for_a_session_gets_one() {
         }
     }
 }
+
+/// A member missed that a new replica joined and was elected. The new leader sent it the log, but
+/// the member could not answer, because the leader was not in its view.
+#[test]
+fn lagging_member_answers_a_leader_that_is_not_in_its_view() {
+    let mut seen = 0;
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        world.same_host = false;
+        cluster(&mut world, 3);
+        let (leader, lags) = (world.leader(), world.follower());
+        let newcomer = world.join(leader);
+        (0..4).for_each(|other| world.partition(lags, other));
+        world.wait_for(SECOND, |world| world.role(newcomer, newcomer) == Some(Role::Voter));
+        world.leave(leader);
+        world.run_until(SECOND / 2, |world| world.leads(newcomer));
+        if !world.leads(newcomer) {
+            continue;
+        }
+        seen += 1;
+        // No member that it knows can tell it of the newcomer.
+        let id = world.id(lags);
+        world.heal();
+        (0..3).for_each(|other| world.partition(lags, other));
+        world.wait_for(SECOND, |world| world.role(lags, newcomer) == Some(Role::Voter));
+        assert_eq!(world.id(lags), id);
+    }
+    assert!(seen > 0, "no newcomer was elected");
+}
+
+/// Of three replicas, one was cut off and the leader proposed its removal. The third one died
+/// before it had that entry. Then the first one returned and committed its own removal with the
+/// leader, which was left with the dead one.
+#[test]
+fn member_is_not_removed_while_the_others_may_be_dead() {
+    for seed in 0..10 {
+        let mut world = World::new(seed);
+        world.same_host = false;
+        cluster(&mut world, 3);
+        let leader = world.leader();
+        let (cut_off, dies) = ((leader + 1) % 3, (leader + 2) % 3);
+        (0..3).for_each(|other| world.partition(cut_off, other));
+        // A silent member is removed after three seconds.
+        world.run_for(27 * SECOND / 10);
+        world.crash(dies, End::Killed);
+        world.run_for(SECOND / 2);
+        world.heal();
+        world.run_for(2 * SECOND);
+        check_calls(&mut world);
+    }
+}
+
+/// The same for a member that was to leave and rejoin with the state of the others.
+#[test]
+fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
+    for seed in 0..10 {
+        let mut world = World::new(seed);
+        (world.same_host, world.hosted) = (false, true);
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        let leader = world.leader();
+        let (leaves, dies) = ((leader + 1) % 3, (leader + 2) % 3);
+        let id = world.id(leaves);
+        world.crash(dies, End::Killed);
+        world.run_for(SECOND / 5);
+        world.break_worker(leaves);
+        world.wait_for(30 * SECOND, |world| world.id(leaves) != id);
+        check_calls(&mut world);
+    }
+}

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use concoord_protocol::call::SessionId;
 use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request};
+use concoord_protocol::value::Value;
 
 use crate::member_changes::run_admin;
 use crate::sim::{SECOND, cluster};
+use crate::world::clients::object;
 use crate::world::disk::End;
 use crate::world::{Time, World};
 
@@ -199,5 +201,18 @@ fn session_ids_stay_unique_when_one_of_two_replicas_continues_alone() {
             let said = keep_alive(&mut world, survivor, session, SECOND / 10);
             assert_eq!(said, [Answer::Alive(session)], "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn call_takes_effect_once_although_the_leader_dies_right_after_it() {
+    for seed in 0..10 {
+        let (mut world, leader, _) = three(seed, false);
+        let client = world.client();
+        let call = world.submit(client, object("test.List", ""), "append", vec![Value::Int(7)]);
+        world.wait_for(SECOND, |world| world.calls(leader) == 1);
+        world.crash(leader, End::Killed);
+        assert_eq!(world.wait_for_result(call), Ok(Value::Int(0)));
+        assert_eq!(world.call(client, object("", ""), "length", vec![]), Ok(Value::Int(1)));
     }
 }

@@ -184,13 +184,6 @@ fn calls_survive_faults() {
     for_seeds("calls_survive_faults", &ALWAYS, survive_faults);
 }
 
-/// A paused member missed that a new replica joined and was elected. The new leader sent it the
-/// log, but the member could not answer, because the leader was not in its view.
-#[test]
-fn lagging_member_answers_a_leader_that_is_not_in_its_view() {
-    survive_faults(1912);
-}
-
 pub(crate) fn survive_faults(seed: u64) -> World {
     let mut world = World::new(seed);
     let replicas = [1, 2, 2, 3, 3, 3, 4, 5][world.random.below(8) as usize];
@@ -207,20 +200,6 @@ pub(crate) fn survive_faults(seed: u64) -> World {
 #[test]
 fn calls_of_a_hosted_object_survive_faults() {
     for_seeds("calls_of_a_hosted_object_survive_faults", &ALWAYS, hosted_faults);
-}
-
-/// Of three replicas, one was cut off and the leader proposed its removal. The third one died
-/// before it had that entry. Then the first one returned and committed its own removal with the
-/// leader, which was left with the dead one.
-#[test]
-fn member_is_not_removed_while_the_others_may_be_dead() {
-    hosted_faults(3320);
-}
-
-/// The same for a member that was to leave and rejoin with the state of the others.
-#[test]
-fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
-    hosted_faults(8823);
 }
 
 pub(crate) fn hosted_faults(seed: u64) -> World {
@@ -356,10 +335,12 @@ pub(crate) fn lock_faults(seed: u64) -> World {
     world
 }
 
-/// Seed 701: a client stalls while it waits, and reads its token after its session has expired.
+/// A client stalls while it waits, and reads its token after its session has expired.
 #[test]
 fn stalled_waiter_does_not_rely_on_a_late_token() {
-    lock_faults(701);
+    let is_late =
+        |seed| lock_faults(seed).counts().contains_key("token received after its successor");
+    assert!((0..SEEDS).any(is_late));
 }
 
 /// The same as `lock_histories_survive_faults`, with disks.
