@@ -9,6 +9,7 @@ use concoord::{Client, Options as ClientOptions};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::code::Code;
+use concoord_protocol::fingerprint::RULE;
 use serde_json::{Map, Value as Json, json};
 
 use super::cluster_options::ClusterOptions;
@@ -82,7 +83,7 @@ const fn kind_name(kind: ClassKind) -> &'static str {
 fn versions(code: &Code) -> impl Iterator<Item = (&str, &str)> {
     static NOTHING: std::sync::LazyLock<Code> = std::sync::LazyLock::new(Code::default);
     let names = code.fingerprint.differing(&NOTHING.fingerprint).into_iter();
-    let names = names.filter(|name| !name.starts_with(CLASS_PART));
+    let names = names.filter(|name| !name.starts_with(CLASS_PART) && *name != RULE);
     names.filter_map(|name| Some((name, code.fingerprint.get(name)?)))
 }
 
@@ -102,6 +103,7 @@ fn to_json(list: &ClassList, code: Option<&Code>) -> Json {
         "classes": classes.collect::<Json>(),
         "registered": list.registered.iter().map(|it| it.class.as_str()).collect::<Json>(),
         "code": code.map(versions),
+        "packages": code.map(|code| code.fingerprint.package_rule().to_string()),
     })
 }
 
@@ -121,7 +123,8 @@ fn to_text(list: &ClassList, code: Option<&Code>) -> String {
     if let Some(code) = code.filter(|code| !code.is_empty()) {
         let rows = [("CODE", "VERSION")].into_iter().chain(versions(code));
         let rows = Vec::from_iter(rows.map(|(name, version)| vec![name.into(), version.into()]));
-        text += &format!("\n\n{}", table(&rows));
+        let rule = code.fingerprint.package_rule();
+        text += &format!("\n\n{}\nRule for packages: {rule}", table(&rows));
     }
     text
 }

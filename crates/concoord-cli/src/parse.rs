@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use concoord::Bootstrap;
+use concoord_protocol::package_rule::PackageRule;
 
 use super::exit::Failure;
 
@@ -17,6 +19,16 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
         Ok(duration) if !duration.is_zero() => Ok(duration),
         Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
     }
+}
+
+/// Parses the value of `--packages`.
+pub(crate) fn package_rule() -> impl TypedValueParser<Value = PackageRule> {
+    let names = PossibleValuesParser::new([
+        PossibleValue::new("exact").help("All replicas need the same release of each package"),
+        PossibleValue::new("patch")
+            .help("2.14.3 may stand for 2.14.4, but must have the same results"),
+    ]);
+    names.map(|name| if name == "patch" { PackageRule::Patch } else { PackageRule::Exact })
 }
 
 /// Parses the addresses of replicas: `host:port, host:port`, or domain names. Looking up the names

@@ -14,6 +14,7 @@ use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
 use concoord_core::builtin;
 use concoord_protocol::address::Address;
+use concoord_protocol::package_rule::PackageRule;
 use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
 use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
@@ -30,7 +31,7 @@ use super::cluster_options::{KeyOption, with_key};
 use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::parse::seconds;
+use super::parse::{package_rule, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
@@ -86,6 +87,10 @@ pub(crate) struct Options {
     /// The Python that hosts the classes; repeat the option before an upgrade to another Python
     #[arg(long)]
     python: Vec<PathBuf>,
+    /// Which releases of its Python packages a new cluster accepts [default: exact, or the rule of
+    /// the backup]
+    #[arg(long, value_parser = package_rule(), value_name = "RULE")]
+    packages: Option<PackageRule>,
     /// How long a call of a Python object may take [default: 30]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     apply_timeout: Option<Duration>,
@@ -106,7 +111,8 @@ pub(crate) struct Options {
         long,
         requires = "boot",
         conflicts_with_all = [
-            "learner", "python", "apply_timeout", "session_timeout", "dead_timeout", "peer_death"
+            "learner", "python", "packages", "apply_timeout", "session_timeout", "dead_timeout",
+            "peer_death"
         ]
     )]
     witness: bool,
@@ -442,6 +448,7 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
     let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
+    worker.packages = options.packages;
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
     ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }
 }

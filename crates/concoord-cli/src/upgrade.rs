@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
 use concoord_protocol::code::Code;
+use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use concoord_server::hosting::local_code;
@@ -26,7 +28,7 @@ use super::cluster_classes;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say_result};
-use super::parse::{addresses, seconds};
+use super::parse::{addresses, package_rule, seconds};
 use super::python;
 use super::runtime::runtime;
 
@@ -38,7 +40,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Options {
     /// Classes such as booking.Booking or Schedule. Those that the cluster lacks are added. All
     /// hosted classes change together
-    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove"])]
+    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages"])]
     classes: Vec<String>,
     /// Give a class a new name or module. It keeps its objects, and its old name stays valid
     #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
@@ -60,6 +62,9 @@ pub(crate) struct Options {
     /// The Python whose version and packages the cluster is to use
     #[arg(long)]
     python: Option<PathBuf>,
+    /// Which releases of its Python packages the cluster accepts from now on [default: as before]
+    #[arg(long, value_parser = package_rule(), value_name = "RULE")]
+    packages: Option<PackageRule>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -75,11 +80,11 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let code = cluster_classes::code(&client)?;
     let list = cluster_classes::list(&client)?;
-    let can_change_classes = list.is_some();
+    let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
     let cluster = Cluster { code, names, list: list.unwrap_or_default() };
     let plan = Plan::new(options, &cluster)?;
-    if plan.changes_classes() && !can_change_classes {
+    if plan.changes_classes() && is_version_1 {
         let text = format!(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
              fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
@@ -88,27 +93,19 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         return Err(Failure::new(Exit::Refused, text));
     }
     let old = &cluster.code;
+    let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
     let python = python::choose(options.python.as_deref(), installed.as_deref());
-    let new = new_code::for_plan(&plan, old, &python)?;
+    let mut new = new_code::for_plan(&plan, old, &python)?;
+    new.fingerprint = new.fingerprint.with_rule(rule);
 
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART));
-    let switches: Vec<String> = changed.iter().filter_map(|name| switch(name, old, &new)).collect();
-    // A command in an outdated environment must not revert Python or a package by accident.
-    if !switches.is_empty() && options.python.is_none() && !options.dry_run {
-        let text = format!(
-            "this would switch {}: run the command in the cluster's environment, or confirm the \
-             switch by naming the new one with --python",
-            switches.join(", ")
-        );
-        return Err(Failure::new(Exit::Refused, text));
+    if options.python.is_none() && !options.dry_run {
+        refuse_switches(&changed, old, &new)?;
     }
     let mut steps = class_changes(&plan, &cluster);
+    steps.extend(code_change(&changed, old, &new));
     let mut requests = Vec::new();
-    if !changed.is_empty() {
-        let names = changed.iter().map(|it| switch(it, old, &new).unwrap_or_else(|| (*it).into()));
-        steps.push(format!("change {}", names.collect::<Vec<_>>().join(", ")));
-    }
     if !steps.is_empty() {
         let changes = plan.changes.clone();
         requests.push(UpgradeRequest { code: new.clone(), timeout: options.timeout, changes });
@@ -150,6 +147,54 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     });
     say_result(options.json, &result, &text);
     Ok(())
+}
+
+/// Returns the rule that the cluster has after the upgrade. `named` is that of `--packages`.
+fn package_rule_after(
+    named: Option<PackageRule>,
+    plan: &Plan,
+    old: &Code,
+    is_version_1: bool,
+) -> Result<PackageRule, Failure> {
+    let text = match named {
+        Some(PackageRule::Patch) if is_version_1 => {
+            "the cluster has the version of ConCoord 2.0, which needs exact versions of packages: \
+             first move all replicas to release 2.1. `concoord members` shows the versions"
+        }
+        Some(PackageRule::Patch) if plan.hosted.is_empty() => {
+            "a cluster with no Python class has no rule for packages: name a class to add"
+        }
+        _ => return Ok(named.unwrap_or_else(|| old.fingerprint.package_rule())),
+    };
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Fails if the hosts would need another Python or other packages. A command in an outdated
+/// environment must not revert them by accident.
+fn refuse_switches(changed: &[&str], old: &Code, new: &Code) -> Result<(), Failure> {
+    let switches: Vec<String> = changed.iter().filter_map(|name| switch(name, old, new)).collect();
+    if switches.is_empty() {
+        return Ok(());
+    }
+    let mut text = format!(
+        "this would switch {}: run the command in the cluster's environment, or confirm the \
+         switch by naming the new one with --python",
+        switches.join(", ")
+    );
+    let mut versions = changed.iter().filter_map(|name| versions(name, old, new));
+    if versions.all(|(from, to)| PackageRule::Patch.accepts(from, to)) {
+        text += ". With --packages patch, the cluster accepts both releases";
+    }
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Describes the changed entries of the fingerprint, if there are any.
+fn code_change(changed: &[&str], old: &Code, new: &Code) -> Option<String> {
+    let names = changed.iter().map(|name| match *name {
+        RULE => format!("the {RULE} to {}", new.fingerprint.package_rule()),
+        _ => switch(name, old, new).unwrap_or_else(|| (*name).into()),
+    });
+    (!changed.is_empty()).then(|| format!("change {}", names.collect::<Vec<_>>().join(", ")))
 }
 
 /// Describes each change of a class, as in `add shop.Invoice`.
@@ -194,11 +239,16 @@ fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
     Err(Failure::new(Exit::Refused, format!("{state}: {advice}")))
 }
 
-/// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`. Returns `None`
-/// for a source file, and for a package that only one version imports.
+/// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`.
 fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
+    versions(name, old, new).map(|(from, to)| format!("{name} from {from} to {to}"))
+}
+
+/// Returns the old and the new version of what the hosts provide; `None` for a source file, and for
+/// a package that only one version imports.
+fn versions<'a>(name: &str, old: &'a Code, new: &'a Code) -> Option<(&'a str, &'a str)> {
     let from = old.fingerprint.get(name).filter(|_| !new.sources.contains_key(name))?;
-    Some(format!("{name} from {from} to {}", new.fingerprint.get(name)?))
+    Some((from, new.fingerprint.get(name)?))
 }
 
 /// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
@@ -256,6 +306,14 @@ mod tests {
         view.members.push((learner, Role::Learner));
         view.version = Version(version);
         check_releases(&view)
+    }
+
+    #[test]
+    fn cluster_of_version_1_has_only_the_exact_rule() {
+        let plan = Plan { hosted: vec!["a.A".into()], ..Plan::default() };
+        let after = |rule| package_rule_after(Some(rule), &plan, &Code::default(), true);
+        assert_eq!(after(PackageRule::Exact).unwrap(), PackageRule::Exact);
+        assert!(after(PackageRule::Patch).unwrap_err().message.contains("release 2.1"));
     }
 
     #[test]

@@ -121,6 +121,9 @@ impl Machine {
         state.view.fork = fork;
         if let Some((founders, version)) = founders {
             state.view.founders = founders;
+            // A founder that does not know the rule of the code is refused for its version.
+            let version =
+                version.max(state.catalog.code.fingerprint.package_rule().first_version());
             // A backup keeps its version, since its state may not fit an earlier one.
             state.view.version = if is_backup { version.max(state.view.version) } else { version };
         }

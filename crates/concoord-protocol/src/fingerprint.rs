@@ -1,11 +1,15 @@
-//! The fingerprint of the code of hosted Python objects. It must be equal on all replicas, since
+//! The fingerprint of the code of hosted Python objects. It must match on all replicas, since
 //! other code may return other results.
 //!
 //! The worker creates it after it has imported the classes (`concoord/_host/fingerprint.py`). It
 //! lists Python's minor version, a digest of each local file that the import loaded, and the
 //! version of each installed package. File names are relative, so replicas may keep the same code
-//! in different folders. A replica uses a worker only if its fingerprint equals that in the
+//! in different folders. A replica uses a worker only if its fingerprint matches that in the
 //! replicated [`Code`](crate::code::Code). Built-in objects have an empty one.
+//!
+//! The fingerprint also records the [`PackageRule`], which decides what matches. So
+//! [`Fingerprint::differing`] tells whether code may run in place of other code, and `==` only
+//! whether a replica has the very same record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,6 +17,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::FINGERPRINT_BYTES_MAX;
+use crate::package_rule::PackageRule;
+
+/// The name of the entry for the [`PackageRule`]. The exact rule has none, as in release 2.0.
+pub const RULE: &str = "rule for packages";
 
 /// Maximum number of differences that a message names.
 const NAMED_MAX: usize = 3;
@@ -45,11 +53,39 @@ impl Fingerprint {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns the names of the files and packages that differ from `other`.
+    /// Returns which releases of its packages the code may run with.
+    #[must_use]
+    pub fn package_rule(&self) -> PackageRule {
+        if self.0.contains_key(RULE) { PackageRule::Patch } else { PackageRule::Exact }
+    }
+
+    /// Returns this fingerprint with that rule. An empty one stays empty.
+    #[must_use]
+    pub fn with_rule(&self, rule: PackageRule) -> Self {
+        let mut parts = self.0.clone();
+        parts.remove(RULE);
+        if rule != PackageRule::Exact && !parts.is_empty() {
+            parts.insert(RULE.into(), rule.to_string());
+        }
+        Self(parts)
+    }
+
+    /// Returns whether this fingerprint would match `other` if both had that rule.
+    #[must_use]
+    pub fn matches_by(&self, rule: PackageRule, other: &Self) -> bool {
+        self.with_rule(rule).differing(&other.with_rule(rule)).is_empty()
+    }
+
+    /// Returns the names of the entries that differ from `other`, by the looser of the two rules.
+    /// The rule is an entry, too.
     #[must_use]
     pub fn differing<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a str> {
         let names = self.0.keys().chain(other.0.keys());
-        names.filter(|name| self.0.get(*name) != other.0.get(*name)).map(String::as_str).collect()
+        let rule = self.package_rule().max(other.package_rule());
+        let matches = |name: &str| {
+            self.get(name).zip(other.get(name)).is_some_and(|(own, other)| rule.accepts(own, other))
+        };
+        names.map(String::as_str).filter(|name| !matches(name)).collect()
     }
 
     /// Describes the files and packages that differ from `other`; `None` if all match.
@@ -62,7 +98,8 @@ impl Fingerprint {
         other: &'a Self,
         there: &'a str,
     ) -> Option<CodeDifference<'a>> {
-        (self != other).then_some(CodeDifference { own: self, here, other, there })
+        let differs = !self.differing(other).is_empty();
+        differs.then_some(CodeDifference { own: self, here, other, there })
     }
 
     fn version(&self, name: &str) -> String {
@@ -137,6 +174,29 @@ mod tests {
             text,
             "a: absent there, 1 here; b: absent there, 1 here; c: absent there, 1 here; and 2 more"
         );
+    }
+
+    #[test]
+    fn rule_for_patch_releases_hides_only_those() {
+        let old = of(&[("Python", "3.11"), ("a.py", "sha256 1"), ("b", "1.0.0"), ("c", "1.0.0")]);
+        let new = of(&[("Python", "3.12"), ("a.py", "sha256 2"), ("b", "1.0.1"), ("d", "1.0.0")]);
+        let differing = |one: PackageRule, other: PackageRule| {
+            Vec::from_iter(old.with_rule(one).differing(&new.with_rule(other))).join(", ")
+        };
+        assert_eq!(differing(PackageRule::Exact, PackageRule::Exact), "Python, a.py, b, c, d");
+        assert_eq!(differing(PackageRule::Patch, PackageRule::Patch), "Python, a.py, c, d");
+        let changed = "Python, a.py, c, d, rule for packages";
+        assert_eq!(differing(PackageRule::Exact, PackageRule::Patch), changed);
+        assert_eq!(differing(PackageRule::Patch, PackageRule::Exact), changed);
+    }
+
+    #[test]
+    fn exact_rule_and_empty_fingerprint_have_no_entry_for_the_rule() {
+        let exact = of(&[("Python", "3.11")]);
+        let patch = exact.with_rule(PackageRule::Patch);
+        assert_eq!(patch.package_rule(), PackageRule::Patch);
+        assert_eq!(patch.with_rule(PackageRule::Exact), exact);
+        assert!(Fingerprint::default().with_rule(PackageRule::Patch).is_empty());
     }
 
     #[test]

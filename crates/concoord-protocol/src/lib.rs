@@ -14,6 +14,7 @@ pub mod interface;
 pub mod limits;
 pub mod message;
 pub mod operation;
+pub mod package_rule;
 pub mod value;
 pub mod version;
 pub mod view;

@@ -55,9 +55,10 @@ class Cluster:
             boot = ["-b", self.bootstrap] if self.addresses else []
             self._start("replica", "-o", name, *boot, *options, folder=folder)
 
-    def restore(self, file: Path, name: str, folder: Path) -> None:
+    def restore(self, file: Path, name: str | None, folder: Path, *options: str) -> None:
         """Start the first replica of a cluster with the state in a backup."""
-        self._start("snapshot", "restore", str(file), "-o", name, folder=folder)
+        named = ["-o", name] if name else []
+        self._start("snapshot", "restore", str(file), *named, *options, folder=folder)
 
     def _start(self, *words: str, folder: Path | None) -> None:
         replica = subprocess.Popen(

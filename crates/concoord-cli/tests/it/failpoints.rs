@@ -105,6 +105,7 @@ fn replica_process() {
     let address: SocketAddr = address.parse().unwrap();
     let worker = WorkerSpec {
         classes: vec![scratch.into()],
+        packages: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,

@@ -15,6 +15,7 @@ use crate::threads::Running;
 fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
     let spec = WorkerSpec {
         classes: vec![scratch.to_str().unwrap().into()],
+        packages: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_millis(500),

@@ -74,6 +74,7 @@ impl Shared {
 fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
     let spec = WorkerSpec {
         classes: vec![scratch.to_str().unwrap().into()],
+        packages: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_secs(5),

@@ -69,8 +69,8 @@ fn check_request(
     let UpgradeRequest { code, timeout, mut changes } =
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
-    let is_same =
-        code.fingerprint == catalog.code.fingerprint && code.classes() == catalog.code.classes();
+    let is_same = code.fingerprint.differing(&catalog.code.fingerprint).is_empty()
+        && code.classes() == catalog.code.classes();
     let code = if is_same { Arc::clone(&catalog.code) } else { Arc::new(code) };
     let migration = Migration { changes, ..state.migration_to(code, timeout) };
     let next = next_catalog(state, classes, &migration)?;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Hosting;
 use concoord_protocol::code::Code;
+use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
@@ -60,9 +61,24 @@ pub async fn inspect(spec: WorkerSpec) -> Result<Arc<Code>, LoadError> {
     Ok(Arc::clone(Worker::from_local_files(spec, "", Inbox::default()).await?.code()))
 }
 
-/// Tells the operator how to switch, if the cluster runs other code than the local one.
-pub(crate) fn report_difference(local: &Code, cluster: &Code) {
+/// Tells the operator how to switch, if the cluster runs other code than the local one, or has
+/// another rule than that of `--packages`.
+pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, cluster: &Code) {
+    let rule = cluster.fingerprint.package_rule();
+    if let Some(named) = packages.filter(|named| *named != rule) {
+        let class = cluster.interfaces.first().map_or("CLASS", |it| &it.class);
+        let reason = if cluster.is_empty() {
+            "hosts no Python class".into()
+        } else {
+            format!("has the rule {rule}")
+        };
+        tracing::warn!(
+            "--packages {named} has no effect, since the cluster {reason}: `concoord upgrade {class} --packages {named}` changes that"
+        );
+    }
     let Some(class) = local.classes().into_iter().next() else { return };
+    let fingerprint = local.fingerprint.with_rule(rule);
+    let differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
     let mut unknown = local.classes();
     unknown.retain(|class| !cluster.has(class));
     if !unknown.is_empty() {
@@ -70,8 +86,8 @@ pub(crate) fn report_difference(local: &Code, cluster: &Code) {
         tracing::warn!(
             "-o {named} has no effect, since the cluster lacks that class: `concoord upgrade {words}` adds it"
         );
-    } else if local.classes() == cluster.classes() && local.fingerprint != cluster.fingerprint {
-        let names = Vec::from_iter(local.fingerprint.differing(&cluster.fingerprint)).join(", ");
+    } else if local.classes() == cluster.classes() && !differing.is_empty() {
+        let names = differing.join(", ");
         tracing::warn!(
             "the code on this host differs from the cluster's ({names}). This replica runs the \
              cluster's version. If the local one is newer, `concoord upgrade {class}` switches to it"
@@ -92,22 +108,25 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
     Ok(())
 }
 
-/// Returns the snapshot of a backup. If `-o` names hosted classes, and adds some or has other code
-/// than the backup, migrates the objects first.
+/// Returns the snapshot of a backup. Migrates the objects first if `-o` adds classes or has other
+/// code than the backup, or if `--packages` changes the rule.
 pub(crate) async fn migrate_backup(
     Backup { mut snapshot, fields, .. }: Backup,
     object: &ObjectSpec,
-    local: &Arc<Code>,
+    local: &Code,
 ) -> Result<Snapshot, BackupError> {
     let saved = snapshot.summary()?.code;
-    if !local.is_empty()
-        && (local.fingerprint != saved.fingerprint || local.classes() != saved.classes())
+    let mut code = Code::clone(if local.is_empty() { &saved } else { local });
+    let rule = object.worker.packages.unwrap_or_else(|| saved.fingerprint.package_rule());
+    code.fingerprint = code.fingerprint.with_rule(rule);
+    if !code.fingerprint.differing(&saved.fingerprint).is_empty()
+        || code.classes() != saved.classes()
     {
         tracing::info!("migrating the backup to the code on this host");
-        let migration = snapshot.replace_code(&object.class, Arc::clone(local))?;
+        let migration = snapshot.replace_code(&object.class, Arc::new(code))?;
         let mut state = snapshot.object.take().unwrap_or_default();
         if fields == FieldMatching::ByName && !saved.is_empty() {
-            state = by_field_names(state, &saved, local, object).await?;
+            state = by_field_names(state, &saved, &migration.code, object).await?;
         }
         let state = std::future::ready(Ok(state));
         let version = Version::default();

@@ -73,6 +73,10 @@ impl WorkerSwitch {
         Self { spec, inbox, crash_record, current, next: None, waiting: VecDeque::new() }
     }
 
+    pub(crate) const fn spec(&self) -> &WorkerSpec {
+        &self.spec
+    }
+
     /// Performs a request of the core. The answer is delivered as an event.
     pub(crate) fn request(&mut self, action: WorkerAction) {
         match action {

@@ -14,6 +14,7 @@ use concoord_core::format::durable::Snapshot;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits;
 use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::package_rule::PackageRule;
 
 /// Interval between two ticks, by which the replica measures time.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
@@ -138,6 +139,9 @@ pub struct WorkerSpec {
     /// The classes to load from the files of this host, each as `module.Class`. A replica of an
     /// existing cluster needs none: it runs the cluster's code.
     pub classes: Vec<String>,
+    /// The rule for the packages of those classes, if the operator has named one. Otherwise it is
+    /// that of the backup, or the exact one.
+    pub packages: Option<PackageRule>,
     /// For each Python: the program and its arguments. Its standard input is a socket to the
     /// replica. The replica uses the first one that has the versions which the code needs.
     pub commands: Vec<Vec<OsString>>,
@@ -161,6 +165,7 @@ impl WorkerSpec {
         let commands = pythons.iter().map(|python| [&[python.into()], &arguments[..]].concat());
         Self {
             classes,
+            packages: None,
             commands: commands.collect(),
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),

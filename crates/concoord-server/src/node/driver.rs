@@ -456,7 +456,11 @@ impl Driver {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();
                 if let Some(serving) = serving.take() {
-                    local_code::report_difference(&self.local_code, self.replica.borrow().code());
+                    local_code::report_difference(
+                        &self.local_code,
+                        self.workers.spec().packages,
+                        self.replica.borrow().code(),
+                    );
                     serving();
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use concoord_protocol::call::IdempotencyKey;
 use concoord_protocol::classes::{ClassChanges, ClassList};
+use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::value::Exception;
 use serde::{Deserialize, Serialize};
 
@@ -297,4 +298,32 @@ fn replica_stops_at_the_commit_of_a_class_that_it_lacks() {
     let commit = Command::EndUpgrade(harness.machine.pending_upgrade().unwrap().id, Ok(()));
     let applied = harness.machine.apply(9, commit, &mut |_| panic!("nothing may follow"));
     assert_eq!(applied, Err(MissingClass::Class("a.Tally".into())));
+}
+
+/// A machine whose code imports a package of that version, and accepts its patch releases.
+fn with_package(version: &str) -> Machine {
+    let mut machine = hosting();
+    let fingerprint = Fingerprint::new([("six".into(), version.into())].into()).unwrap();
+    let fingerprint = fingerprint.with_rule(PackageRule::Patch);
+    machine.adopt_code(Arc::new(Code { fingerprint, ..Code::clone(machine.code()) }));
+    machine
+}
+
+#[test]
+fn upgrade_to_an_accepted_patch_release_migrates_nothing() {
+    for (version, migrates) in [("1.16.1", false), ("1.17.0", true)] {
+        let mut harness = Harness::of(|| with_package("1.16.0"));
+        let request = UpgradeRequest::of(Code::clone(with_package(version).code()), Duration::MAX);
+        let arguments = request.to_arguments().positional;
+        harness.call_with(2, 1, &ObjectName::default(), Operation::Upgrade.method(), arguments);
+        assert_eq!(harness.machine.pending_upgrade().is_some(), migrates, "{version}");
+    }
+}
+
+#[test]
+fn cluster_that_accepts_patch_releases_is_not_founded_with_version_1() {
+    for (mut machine, version) in [(hosting(), Version::V1), (with_package("1.0"), Version::V2)] {
+        machine.found([0; 32], Default::default(), Some((Vec::new(), Version::V1)));
+        assert_eq!(machine.state.view.version, version);
+    }
 }

@@ -15,6 +15,7 @@ use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Sources};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{FromWorker, ToWorker, read_message, take_frame, write_frame};
+use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncWriteExt};
@@ -72,7 +73,10 @@ impl Process {
         default_class: &str,
     ) -> Result<(Self, Code), LoadError> {
         let command = spec.commands.first().map(Vec::as_slice).unwrap_or_default();
-        start(command, spec.classes.clone(), None, default_class, spec.load_timeout).await
+        let (process, mut code) =
+            start(command, spec.classes.clone(), None, default_class, spec.load_timeout).await?;
+        code.fingerprint = code.fingerprint.with_rule(spec.packages.unwrap_or_default());
+        Ok((process, code))
     }
 
     /// Starts the first Python that has the version and the packages which this code needs.
@@ -81,7 +85,9 @@ impl Process {
         code: &Code,
         default_class: &str,
     ) -> Result<Self, LoadError> {
+        let needed = &code.fingerprint;
         let mut reasons = Vec::new();
+        let mut differs_by_patches = false;
         for command in &spec.commands {
             let sources = Some(code.sources.clone());
             let reason =
@@ -89,7 +95,9 @@ impl Process {
                     .await
                 {
                     Ok((process, Code { fingerprint, .. })) => {
-                        match fingerprint.difference("found", &code.fingerprint, "needed") {
+                        let found = fingerprint.with_rule(needed.package_rule());
+                        differs_by_patches |= found.matches_by(PackageRule::Patch, needed);
+                        match found.difference("found", needed, "needed") {
                             None => return Ok(process),
                             Some(difference) => difference.to_string(),
                         }
@@ -100,6 +108,11 @@ impl Process {
         }
         let advice = "If a version or package is missing, give the replica another --python.";
         reasons.push(advice.into());
+        if differs_by_patches {
+            let advice = "A cluster accepts other patch releases after an upgrade with \
+                          `--packages patch`. `snapshot restore` has that option, too.";
+            reasons.push(advice.into());
+        }
         Err(LoadError(reasons.join("\n")))
     }
 

@@ -25,6 +25,7 @@ fn fake_worker() {
 fn spec(class: &str) -> WorkerSpec {
     WorkerSpec {
         classes: vec![class.into()],
+        packages: None,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
