@@ -3,6 +3,7 @@
 //! The replicas are child processes. Their key and their data are in a temporary folder.
 
 mod dev_cluster;
+mod instructions;
 mod reload;
 mod replica_process;
 
@@ -10,17 +11,21 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use concoord::{Interface, Method};
+use concoord::Interface;
 use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
 use concoord_core::builtin::counter;
 use concoord_gateway::{FaultInjection, GatewayConfig};
+use concoord_protocol::builtin;
+use concoord_protocol::classes::{Interfaces, Prefer, READY_MADE};
 use concoord_server::node::config::WorkerSpec;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::dev_cluster::DevCluster;
+use self::instructions::instructions;
 use self::replica_process::ReplicaProcess;
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{EXIT_CODES, Exit, Failure};
@@ -31,20 +36,17 @@ use super::{address_options, gateway, python, replica, upgrade};
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The classes of the Python package that the cluster hosts, besides the user's class.
-const READY_MADE: [&str; 2] =
-    ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
-
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
-    /// Dotted name of the class; the cluster switches to each version that you save
-    #[arg(default_value = counter::CLASS)]
-    class: String,
+    /// Classes to host, such as shop.Account or Map; the cluster switches to each version that you
+    /// save
+    #[arg(default_value = counter::CLASS, value_name = "CLASS")]
+    classes: Vec<String>,
     /// Loopback port of the gateway and the console [default: 8140 if it is free]
     #[arg(long)]
     port: Option<u16>,
-    /// The Python in which the class can be imported
+    /// The Python in which the classes can be imported
     #[arg(long)]
     python: Option<PathBuf>,
 }
@@ -55,16 +57,12 @@ pub(crate) fn run(
     installed: Option<&Path>,
 ) -> Result<(), Failure> {
     let python = python::choose(options.python.as_deref(), installed);
-    // Load the class first, so that a mistake in it is reported once and not by each replica.
-    replica::check_spelling(&options.class)?;
-    let interface = match concoord_protocol::builtin::interface(&options.class) {
-        Some(built_in) => built_in.clone(),
-        None => {
-            let spec =
-                WorkerSpec::python(std::slice::from_ref(&python), vec![options.class.clone()]);
-            upgrade::local_code(spec)?.interfaces.first().cloned().unwrap_or_default()
-        }
-    };
+    let named = full_names(&options.classes)?;
+    let interfaces = load_interfaces(&named, &python)?;
+    // They need the Python package, which a build with cargo lacks.
+    let ready_made = READY_MADE.into_iter().filter(|_| installed.is_some()).map(String::from);
+    let mut classes = named.clone();
+    classes.extend(ready_made.filter(|class| !named.contains(class)));
     gateway::raise_file_limit();
     runtime()?.block_on(async {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
@@ -74,23 +72,19 @@ pub(crate) fn run(
         let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;
         let cluster = Rc::new(DevCluster {
             program,
-            class: options.class.clone(),
-            ready_made: READY_MADE
-                .into_iter()
-                .filter(|class| installed.is_some() && *class != options.class)
-                .collect(),
+            first_classes: classes,
             python,
             addresses: free_addresses()?,
             folder: folder.path().into(),
         });
-        if cluster.addresses.first().is_some_and(|address| address.to_string() != BOOTSTRAP) {
+        if !cluster.has_default_address() {
             note(format!("{BOOTSTRAP} is in use. Name this cluster with -b in other commands."));
         }
         let token = create_key_and_token(&cluster.key_file())?;
         let start = |address: &SocketAddr| ReplicaProcess::start(Rc::clone(&cluster), *address);
         let replicas: Rc<[ReplicaProcess]> = cluster.addresses.iter().map(start).collect();
         let result = tokio::select! {
-            failure = serve(&cluster, &replicas, listener, token, &interface) => failure,
+            failure = serve(&cluster, &replicas, listener, token, &interfaces) => failure,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
             _ = hangup.recv() => Ok(()),
@@ -103,22 +97,50 @@ pub(crate) fn run(
     })
 }
 
+/// Returns the dotted name of each class, once.
+fn full_names(names: &[String]) -> Result<Vec<String>, Failure> {
+    let mut classes = Vec::new();
+    for name in names {
+        let class = Interfaces::default().resolve(name, Prefer::Nothing)?.to_owned();
+        replica::check_spelling(&class)?;
+        if !classes.contains(&class) {
+            classes.push(class);
+        }
+    }
+    Ok(classes)
+}
+
+/// Loads the classes before the replicas do, so that a mistake in them is reported only once.
+fn load_interfaces(classes: &[String], python: &Path) -> Result<Vec<Interface>, Failure> {
+    let mut hosted = classes.to_vec();
+    hosted.retain(|class| builtin::interface(class).is_none());
+    let code = if hosted.is_empty() {
+        Arc::default()
+    } else {
+        upgrade::local_code(WorkerSpec::python(&[python.into()], hosted))?
+    };
+    let mut loaded = code.interfaces.iter();
+    let interfaces =
+        classes.iter().filter_map(|it| builtin::interface(it).or_else(|| loaded.next()));
+    Ok(interfaces.cloned().collect())
+}
+
 /// Waits for the replicas, and then runs the gateway and the upgrades. Returns only after an error.
 async fn serve(
     cluster: &DevCluster,
     replicas: &Rc<[ReplicaProcess]>,
     listener: TcpListener,
     token: Token,
-    interface: &Interface,
+    interfaces: &[Interface],
 ) -> Result<(), Failure> {
     let files = reload::scan().await;
     // The replicas start meanwhile.
-    let findings = cluster.findings().await;
+    let findings = cluster.findings(&cluster.first_classes).await;
     for replica in &**replicas {
         replica.wait_until_serving().await?;
     }
     let gateway = listener.local_addr().map_err(Failure::failed)?;
-    say(instructions(cluster, interface, gateway, &token));
+    say(instructions(cluster, interfaces, gateway, &token));
     findings.inspect(|text| note(text));
     let replicas = Rc::clone(replicas);
     let inject = Box::new(move |address: &_, fault| {
@@ -162,38 +184,4 @@ fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
     let rights = Rights::default().with(Right::Admin, "*".parse().expect("a valid pattern"));
     let identity = Identity::Client { name: "dev".into(), rights, issued: None, until: None };
     Token::sign(keys.ring().primary(), &identity).map_err(Failure::failed)
-}
-
-fn instructions(
-    cluster: &DevCluster,
-    interface: &Interface,
-    gateway: SocketAddr,
-    token: &Token,
-) -> String {
-    let DevCluster { class, .. } = cluster;
-    let variable = interface.class_name().to_lowercase();
-    let needs_no_arguments = |method: &&Method| {
-        !method.name.starts_with('_') && method.parameters.iter().all(|it| it.default.is_some())
-    };
-    let mut methods = interface.methods.iter().filter(needs_no_arguments);
-    let example = match methods.find(|method| method.read_only) {
-        _ if class == counter::CLASS => format!("{variable}.increment_and_get()"),
-        Some(method) => format!("{variable}.{}()", method.name),
-        None => format!("help({variable})"),
-    };
-    format!(
-        "Three replicas of {class} are running. Paste this into Python:
-
-import concoord
-{variable} = concoord.connect(\"{bootstrap}\")
-{example}
-
-Console:  http://{gateway}/#token={token}
-Key file: {key_file}
-
-Ctrl-C stops the replicas and deletes their data.",
-        bootstrap = cluster.bootstrap(),
-        token = *token.to_text(),
-        key_file = cluster.key_file().display(),
-    )
 }

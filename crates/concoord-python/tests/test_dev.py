@@ -17,6 +17,7 @@ from dev import CONCOORD, ROOT, Dev, blocks, until
 from needs import require
 
 import concoord
+from concoord.exception import RefusedError
 
 TUTORIAL = "docs/tutorial.md"
 ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
@@ -70,6 +71,68 @@ def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
             (code,) = blocks(f"docs/reference/objects/{page}.md", "python")
             code = code.replace("127.0.0.1:14000", dev.bootstrap)
             subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def write_class(file: Path, name: str, answer: object) -> None:
+    method = f"    @concoord.readonly\n    def answer(self):\n        return {answer}\n"
+    file.write_text(f"import concoord\nclass {name}:\n{method}")
+
+
+def run_upgrade(dev: Dev, *words: str) -> None:
+    """Run the command that `concoord dev` has printed. Its own upgrade may come first."""
+    printed = re.search(r"`concoord (upgrade.*) module.Class`", dev.output)[1].split()
+    command = [*CONCOORD, *printed, *words]
+    until(lambda: subprocess.run(command, cwd=dev.folder, check=False).returncode == 0)
+
+
+@pytest.mark.timeout(120)
+def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
+    write_class(tmp_path / "bank.py", "Account", 1)
+    write_class(tmp_path / "chat.py", "Room", 2)
+    with Dev(tmp_path, "Map", "bank.Account", "Schedule", "chat.Room", "bank.Account") as dev:
+        code = re.search(r"import concoord.*?\n\n", dev.output, re.DOTALL)[0]
+        assert re.findall(r"(\w+) = ", code) == ["map", "account", "schedule", "room"]
+        code += "assert (account.answer(), room.answer()) == (1, 2)"
+        subprocess.run([sys.executable, "-c", code], check=True, stdout=subprocess.DEVNULL)
+
+        write_class(tmp_path / "chat.py", "Room", "3 or id(self)")
+        until(lambda: dev.ask("POST", "call/Room/answer") == 3)
+        until(lambda: "chat.py" in dev.log().partition("concoord check found")[2])
+        write_class(tmp_path / "bank.py", "Account", 4)
+        until(lambda: dev.ask("POST", "call/Account/answer") == 4)
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("first", [[], ["bank.Account"]])
+def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: list[str]) -> None:
+    bank, chat = tmp_path / "bank.py", tmp_path / "chat.py"
+    write_class(bank, "Account", 1)
+    with Dev(tmp_path, *first) as dev:
+        write_class(chat, "Room", 1)
+        with pytest.raises(RefusedError, match=r"`concoord upgrade chat\.Room`"):
+            concoord.connect(dev.bootstrap, cls="chat.Room")
+        run_upgrade(dev, "bank.Account", "chat.Room")
+        write_class(chat, "Room", 2)
+        until(lambda: dev.ask("POST", "call/Room/answer") == 2)
+
+        write_class(chat, "Channel", 2)
+        until(lambda: "--rename chat.Room=" in dev.log())
+        run_upgrade(dev, "--rename", "chat.Room=chat.Channel")
+        run_upgrade(dev, "--remove", "bank.Account", "--delete-objects")
+        bank.unlink()
+        write_class(chat, "Channel", 3)
+        until(lambda: dev.ask("POST", "call/Channel/answer") == 3)
+
+        # A replica that restarts does not ask for the classes of the start.
+        dev.ask("POST", f"members/{dev.leader()}/kill")
+        until(lambda: "restarts in" in dev.log())
+
+        def are_all_ready() -> bool:
+            members = dev.ask("GET", "status")["members"]
+            return all(member["status"] and member["status"]["ready"] for member in members)
+
+        until(are_all_ready)
+        assert "bank" not in dev.log().partition("restarts in")[2]
 
 
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])

@@ -6,11 +6,17 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use concoord::tokio::Client;
+use concoord::{Arguments, Options};
+use concoord_protocol::classes::Interfaces;
+use concoord_protocol::operation::Operation;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::check;
-use crate::exit::Exit;
+use crate::cluster_options::{BOOTSTRAP, with_key};
+use crate::exit::{Exit, Failure};
+use crate::objects::unexpected_answer;
 
 /// How long `concoord check` may delay the start, or the next upgrade.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,9 +25,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct DevCluster {
     /// The command that starts this program.
     pub(super) program: Vec<OsString>,
-    pub(super) class: String,
-    /// Further classes. They need the Python package, which a build with cargo lacks.
-    pub(super) ready_made: Vec<&'static str>,
+    /// The classes that it starts with, the default class first. Upgrades may change them.
+    pub(super) first_classes: Vec<String>,
     pub(super) python: PathBuf,
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) folder: PathBuf,
@@ -36,14 +41,35 @@ impl DevCluster {
         self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs `concoord check`. Returns a text for the user, unless the class has no problems.
-    pub(super) async fn findings(&self) -> Option<String> {
-        let class = &self.class;
-        if class.starts_with("concoord.") {
+    /// Returns whether other commands reach this cluster without `-b`.
+    pub(super) fn has_default_address(&self) -> bool {
+        self.addresses.first().is_some_and(|address| address.to_string() == BOOTSTRAP)
+    }
+
+    /// Returns the command with which the user upgrades this cluster, without the classes.
+    pub(super) fn upgrade_command(&self) -> String {
+        let boot = self.addresses.first().filter(|_| !self.has_default_address());
+        format!("concoord upgrade{}", boot.map(|it| format!(" -b {it}")).unwrap_or_default())
+    }
+
+    /// Asks the replicas for the user's classes that they host now.
+    pub(super) async fn current_classes(&self) -> Result<Vec<String>, Failure> {
+        let bootstrap = with_key(&self.bootstrap(), &self.key_file());
+        let client = Client::connect(&bootstrap, Options::default()).await?;
+        let answer = client.call(Operation::GetInterfaces.method(), &Arguments::default()).await;
+        client.close().await;
+        let interfaces = Interfaces::from_value(&answer?).ok_or_else(unexpected_answer)?;
+        Ok(of_user(&Vec::from_iter(interfaces.own.into_iter().map(|it| it.class))))
+    }
+
+    /// Runs `concoord check`. Returns a text for the user, unless the classes have no problems.
+    pub(super) async fn findings(&self, classes: &[String]) -> Option<String> {
+        let classes = of_user(classes);
+        if classes.is_empty() {
             return None;
         }
         let mut command = Command::from(check::command(&self.python));
-        command.arg(class).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.args(&classes).env("PYTHONDONTWRITEBYTECODE", "1");
         command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
         match timeout(CHECK_TIMEOUT, command.output()).await {
             Ok(Ok(output)) if output.status.success() => None,
@@ -51,7 +77,10 @@ impl DevCluster {
                 let findings = String::from_utf8_lossy(&output.stdout);
                 Some(format!("\nconcoord check found problems:\n{}", findings.trim_end()))
             }
-            _ => Some(format!("\nThe check has no result: run `concoord check {class}`.")),
+            _ => Some(format!(
+                "\nThe check has no result: run `concoord check {}`.",
+                classes.join(" ")
+            )),
         }
     }
 
@@ -65,4 +94,9 @@ impl DevCluster {
         command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
         command
     }
+}
+
+/// Returns the classes that do not come with ConCoord.
+fn of_user(classes: &[String]) -> Vec<String> {
+    classes.iter().filter(|class| !class.starts_with("concoord.")).cloned().collect()
 }

@@ -1,17 +1,19 @@
 //! Upgrades the cluster when a Python file changes, and checks the new version.
 //!
-//! It polls, since a file that the class will import next can't be watched before it exists.
+//! It polls, since a file that a class will import next can't be watched before it exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{env, fs};
 
+use concoord_protocol::code::UpgradeError;
 use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::dev_cluster::DevCluster;
+use crate::exit::Failure;
 use crate::output::note;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -24,33 +26,57 @@ pub(super) type FileTimes = BTreeMap<PathBuf, SystemTime>;
 
 /// Runs `concoord upgrade` after each change. That command checks whether the code differs.
 pub(super) async fn upgrade_on_change(cluster: &DevCluster, mut known: FileTimes) {
-    while concoord_protocol::builtin::interface(&cluster.class).is_none() {
+    loop {
         sleep(POLL_INTERVAL).await;
         let files = scan().await;
-        if files != known {
-            known = files;
-            upgrade(cluster).await;
+        if files == known {
+            continue;
         }
+        match upgrade(cluster).await {
+            Ok(Attempt::Overtaken) => continue,
+            Ok(Attempt::Ended) => {}
+            Err(Failure { message, .. }) => note(format!("can't reload the classes: {message}")),
+        }
+        known = files;
     }
 }
 
-async fn upgrade(cluster: &DevCluster) {
-    let class = &cluster.class;
-    match cluster.command("upgrade").args([class, "--json"]).output().await {
-        Ok(output) if output.status.success() => {
-            let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            if result.get("upgraded") == Some(&Json::Bool(true)) {
-                note(format!("The replicas now run the new version of {class}."));
-                cluster.findings().await.inspect(|text| note(text));
-            }
+enum Attempt {
+    /// The user has been told the result, if there is one.
+    Ended,
+    /// An upgrade by the user has come first, perhaps with older files.
+    Overtaken,
+}
+
+/// Upgrades the classes that the cluster has now. The user may have added, renamed or removed some.
+async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
+    let classes = cluster.current_classes().await?;
+    // All classes change together. Naming them all would add one that is just being removed.
+    let Some(first) = classes.first() else { return Ok(Attempt::Ended) };
+    let output = cluster.command("upgrade").args([first, "--json"]).output().await;
+    let output = output.map_err(Failure::failed)?;
+    let reason = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() {
+        let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        if result.get("upgraded") == Some(&Json::Bool(true)) {
+            note(format!("The replicas now run the new version of {}.", classes.join(", ")));
+            cluster.findings(&classes).await.inspect(|text| note(text));
         }
-        Ok(output) => note(format!(
-            "{}The replicas still run the old version. Correct the file, or restart \
-             `concoord dev` to begin with new objects.",
-            String::from_utf8_lossy(&output.stderr)
-        )),
-        Err(error) => note(format!("can't run `concoord upgrade`: {error}")),
+    } else if reason.contains(&UpgradeError::InProgress.to_string())
+        || cluster.current_classes().await? != classes
+    {
+        return Ok(Attempt::Overtaken);
+    } else {
+        let advice = if reason.contains("--rename") {
+            format!("run `{}` with one of these options", cluster.upgrade_command())
+        } else {
+            "restart `concoord dev` to begin with new objects".into()
+        };
+        note(format!(
+            "{reason}The replicas still run the old version. Correct the file, or {advice}."
+        ));
     }
+    Ok(Attempt::Ended)
 }
 
 /// Finds the Python files below the current folder and `PYTHONPATH`, the upper folders first.

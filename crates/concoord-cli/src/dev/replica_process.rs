@@ -32,6 +32,7 @@ pub(super) struct ReplicaProcess {
 struct Shared {
     address: SocketAddr,
     pid: Cell<Option<Pid>>,
+    has_served: Cell<bool>,
     is_stopping: Cell<bool>,
     phase: watch::Sender<ProcessPhase>,
 }
@@ -46,8 +47,13 @@ enum ProcessPhase {
 impl ReplicaProcess {
     pub(super) fn start(cluster: Rc<DevCluster>, address: SocketAddr) -> Self {
         let phase = watch::Sender::new(ProcessPhase::Starting);
-        let shared =
-            Rc::new(Shared { address, pid: None.into(), is_stopping: false.into(), phase });
+        let shared = Rc::new(Shared {
+            address,
+            pid: None.into(),
+            has_served: false.into(),
+            is_stopping: false.into(),
+            phase,
+        });
         let mut supervisor = JoinSet::new();
         supervisor.spawn_local(Rc::clone(&shared).supervise(cluster));
         Self { shared, _supervisor: supervisor }
@@ -108,11 +114,11 @@ impl Shared {
     async fn run(self: &Rc<Self>, cluster: &DevCluster) -> io::Result<ExitStatus> {
         let port = self.address.port().to_string();
         let mut command = cluster.command("replica");
-        command
-            .args(["-o", &cluster.class])
-            .args(cluster.ready_made.iter().flat_map(|class| ["-o", class]))
-            .args(["-p", &port, "--data-dir"])
-            .arg(cluster.folder.join(&port));
+        // A replica that has served finds its classes in the data folder. They may have changed.
+        if !self.has_served.get() {
+            command.args(cluster.first_classes.iter().flat_map(|class| ["-o", class]));
+        }
+        command.args(["-p", &port, "--data-dir"]).arg(cluster.folder.join(&port));
         command.args(["--parent", &std::process::id().to_string()]);
         if std::env::var_os(FILTER_VARIABLE).is_none() {
             command.env(FILTER_VARIABLE, "warn,worker=info");
@@ -134,6 +140,7 @@ impl Shared {
             if line != connected.as_bytes() {
                 note(format!("[{}] {}", self.address.port(), String::from_utf8_lossy(&line)));
             } else if self.pid.get().is_some() {
+                self.has_served.set(true);
                 self.phase.send_replace(ProcessPhase::Serving);
             }
         }

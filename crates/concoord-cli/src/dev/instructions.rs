@@ -1,0 +1,86 @@
+//! What `concoord dev` prints when its cluster is ready.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use concoord::{Interface, Method};
+use concoord_auth::Token;
+use concoord_core::builtin::counter;
+
+use super::dev_cluster::DevCluster;
+
+/// The names in lower case that a variable of the example can't have.
+const RESERVED: &str = "and as assert async await break class concoord continue def del elif else \
+                        except finally for from global help if import in is lambda nonlocal not or \
+                        pass raise return try while with yield";
+
+/// Returns the text for a cluster of these classes. The first one is the default class.
+pub(super) fn instructions(
+    cluster: &DevCluster,
+    interfaces: &[Interface],
+    gateway: SocketAddr,
+    token: &Token,
+) -> String {
+    let classes = Vec::from_iter(interfaces.iter().map(|it| it.class.as_str())).join(", ");
+    format!(
+        "Three replicas of {classes} are running. Paste this into Python:
+
+import concoord
+{examples}
+
+Console:  http://{gateway}/#token={token}
+Key file: {key_file}
+
+To add a class, run `{upgrade} module.Class` in this folder.
+Ctrl-C stops the replicas and deletes their data.",
+        examples = examples(&cluster.bootstrap(), interfaces).join("\n"),
+        token = *token.to_text(),
+        key_file = cluster.key_file().display(),
+        upgrade = cluster.upgrade_command(),
+    )
+}
+
+/// Returns Python code for each class that connects to an object and changes nothing but a counter.
+fn examples(bootstrap: &str, interfaces: &[Interface]) -> Vec<String> {
+    let mut taken: BTreeSet<String> = RESERVED.split(' ').map(String::from).collect();
+    let example = |(index, interface): (usize, &Interface)| {
+        let mut variable = interface.class_name().to_lowercase();
+        while !taken.insert(variable.clone()) {
+            variable.push('_');
+        }
+        let class =
+            if index == 0 { String::new() } else { format!(", cls=\"{}\"", interface.class) };
+        let call = example_call(&variable, interface);
+        format!("{variable} = concoord.connect(\"{bootstrap}\"{class})\n{call}")
+    };
+    interfaces.iter().enumerate().map(example).collect()
+}
+
+fn example_call(variable: &str, interface: &Interface) -> String {
+    let needs_no_arguments = |method: &&Method| {
+        !method.name.starts_with('_') && method.parameters.iter().all(|it| it.default.is_some())
+    };
+    let mut methods = interface.methods.iter().filter(needs_no_arguments);
+    match methods.find(|method| method.read_only) {
+        _ if interface.class == counter::CLASS => format!("{variable}.increment_and_get()"),
+        Some(method) => format!("{variable}.{}()", method.name),
+        None => format!("help({variable})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_class_gets_a_variable_of_its_own_that_is_no_keyword() {
+        let interfaces = ["a.Room", "b.Room", "a.Class"]
+            .map(|class| Interface { class: class.into(), ..Interface::default() });
+        let expected = [
+            "room = concoord.connect(\"B\")\nhelp(room)",
+            "room_ = concoord.connect(\"B\", cls=\"b.Room\")\nhelp(room_)",
+            "class_ = concoord.connect(\"B\", cls=\"a.Class\")\nhelp(class_)",
+        ];
+        assert_eq!(examples("B", &interfaces), expected);
+    }
+}
