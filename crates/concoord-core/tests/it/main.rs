@@ -7,6 +7,7 @@
     reason = "a failed test stops and prints its seed"
 )]
 
+mod class_changes;
 mod deployments;
 mod diverged_replicas;
 mod golden;

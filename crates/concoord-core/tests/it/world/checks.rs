@@ -38,7 +38,7 @@ struct LastSeen {
 
 impl World {
     /// Counts an event.
-    pub(super) fn record(&mut self, what: &'static str) {
+    pub(crate) fn record(&mut self, what: &'static str) {
         *self.checks.counts.entry(what).or_default() += 1;
         if self.has_parked() {
             match what {

@@ -2,16 +2,35 @@
 //! the history shows whether it ran once, and at which position.
 
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
+use concoord_protocol::code::Code;
+use concoord_protocol::message::HostedStep;
 
 use super::{SimEvent, World};
 use crate::history::VERSIONS;
-use crate::list::version;
+use crate::list::{LIST, version};
 
 /// The code of a worker.
 #[derive(Default)]
 pub(super) struct Versions {
     pub(super) current: i64,
+    /// The classes of that version; `None` for those that the replica was started with.
+    classes: Option<Vec<String>>,
     next: Option<Prepared>,
+}
+
+impl Versions {
+    fn of(code: &Code) -> Self {
+        Self { current: version(code), classes: Some(code.classes()), next: None }
+    }
+
+    /// Checks that the worker has the class of a step. A class that it must remove has gone.
+    pub(super) fn check(&self, step: &HostedStep) {
+        let has = |class: &String| {
+            self.classes.as_ref().map_or(*class == LIST.class, |it| it.contains(class))
+        };
+        assert!(step.object().is_none_or(|object| has(&object.class)), "{step:?}");
+        assert!(!matches!(step, HostedStep::RemoveClass(class) if has(class)), "{step:?}");
+    }
 }
 
 struct Prepared {
@@ -31,7 +50,7 @@ impl World {
         let list = slot.list.lock().unwrap().clone();
         match action {
             CodeAction::Load(code, _) => {
-                *versions = Versions { current: version(&code), next: None };
+                *versions = Versions::of(&code);
                 slot.list.lock().unwrap().clear();
                 slot.worker.iteration_order = 0;
                 self.record("code loaded");
@@ -44,6 +63,7 @@ impl World {
                 versions.next = Some(Prepared { list, has_failed: fails });
                 let result = if fails { Err("the worker died".into()) } else { Ok(()) };
                 let event = Event::Prepared(migration.id, result);
+                self.record("migration started");
                 self.schedule(self.now + migration_time, SimEvent::Input(node, incarnation, event));
             }
             CodeAction::Abort => versions.next = None,
@@ -60,7 +80,7 @@ impl World {
                     return self
                         .schedule(self.now + migration_time, SimEvent::Work(node, incarnation));
                 }
-                *versions = Versions { current: version(&code), next: None };
+                *versions = Versions::of(&code);
                 slot.list.lock().unwrap().push(versions.current);
                 let event = Event::WorkerAvailable(Ok(()));
                 self.schedule(self.now, SimEvent::Input(node, incarnation, event));

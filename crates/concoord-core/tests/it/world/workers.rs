@@ -138,6 +138,7 @@ impl World {
                     return self.wake_worker(node);
                 }
                 let HostedCall { number, step } = calls.remove(0);
+                slot.worker.versions.check(&step);
                 let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
                 let arguments = Arguments::decode(&arguments).unwrap();
                 if !calls.is_empty() {
