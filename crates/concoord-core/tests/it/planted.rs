@@ -205,7 +205,12 @@ fn an_election_with_a_stale_log_is_found() {
     is_found(
         "stale-log-elected",
         &[LOST_WRITE, TWO_LEADERS, REPLICAS_DIFFER, CALL_UNANSWERED],
-        faults,
+        |seed| {
+            let mut world = World::new(seed);
+            lagging_quorum(&mut world);
+            recover_and_check(&mut world);
+            world
+        },
     );
 }
 
@@ -214,7 +219,7 @@ fn a_solo_witness_is_found() {
     is_found(
         "witness-alone",
         &[LOST_WRITE, APPLIED_TWICE, STALE_READ, REPLICAS_DIFFER, CALL_UNANSWERED],
-        crate::witness_clusters::durable_faults,
+        crate::witness_clusters::restart_last_replica_beside_a_witness,
     );
 }
 

@@ -58,10 +58,24 @@ fn durable_calls_survive_faults_beside_a_witness() {
 /// other for ever.
 #[test]
 fn two_leaving_replicas_keep_one_leader() {
-    durable_faults(2748);
+    for seed in 0..10 {
+        let mut world = World::new(seed);
+        world.same_host = false;
+        two_replicas_and_a_witness(&mut world);
+        let (leader, follower) = leader_and_follower(&world);
+        let elections = world.counts()["elected"];
+        world.crash(WITNESS, End::Killed);
+        for node in [follower, leader] {
+            world.run_for(SECOND / 5);
+            world.leave(node);
+        }
+        world.run_for(SECOND);
+        assert!(world.leads(leader) && world.is_up(follower), "{}", world.dump());
+        assert_eq!(world.counts()["elected"], elections);
+    }
 }
 
-pub(crate) fn durable_faults(seed: u64) -> World {
+fn durable_faults(seed: u64) -> World {
     let mut world = World::new(seed ^ 0x3174_0000);
     world.durable = true;
     world.hosted = world.random.chance(30);
@@ -87,7 +101,21 @@ fn members_come_and_go_beside_a_witness() {
 /// may not tell it that it was removed, and it knew nobody else to ask.
 #[test]
 fn left_behind_member_learns_so_from_a_replica_it_has_never_met() {
-    members_change_beside_a_witness(8573);
+    for seed in 0..10 {
+        let mut world = World::new(seed);
+        world.same_host = false;
+        two_replicas_and_a_witness(&mut world);
+        let (leader, cut_off) = leader_and_follower(&world);
+        let id = world.id(cut_off);
+        (0..4).for_each(|other| world.partition(cut_off, other));
+        world.wait_for(20 * SECOND, |world| world.role(leader, cut_off).is_none());
+        let newcomer = world.join(leader);
+        world.wait_for(20 * SECOND, |world| world.role(newcomer, newcomer) == Some(Role::Voter));
+        world.leave(leader);
+        world.wait_for(20 * SECOND, |world| !world.is_up(leader));
+        world.heal();
+        world.wait_for(20 * SECOND, |world| world.id(cut_off) != id && world.has_served(cut_off));
+    }
 }
 
 fn members_change_beside_a_witness(seed: u64) -> World {
@@ -101,6 +129,31 @@ fn members_change_beside_a_witness(seed: u64) -> World {
     cluster(&mut world, 3);
     add_clients(&mut world, 1..5, 20..140);
     apply_faults(&mut world, 10..30, change);
+    recover_and_check(&mut world);
+    world
+}
+
+#[test]
+fn witness_waits_for_the_last_replica_with_the_object() {
+    for seed in 0..10 {
+        restart_last_replica_beside_a_witness(seed);
+    }
+}
+
+/// The witness and one replica are the only voters, and the witness has proof of the other's death.
+pub(crate) fn restart_last_replica_beside_a_witness(seed: u64) -> World {
+    let mut world = World::new(seed);
+    (world.same_host, world.durable) = (true, true);
+    two_replicas_and_a_witness(&mut world);
+    let (last, removed) = leader_and_follower(&world);
+    world.crash(removed, End::Killed);
+    world.wait_for(20 * SECOND, |world| voters(world, WITNESS) == 2);
+    check_calls(&mut world);
+    world.run_for(SECOND);
+    world.crash(last, End::Killed);
+    world.run_for(2 * SECOND);
+    world.start(last, vec![world.address(WITNESS)]);
+    world.add_client(20);
     recover_and_check(&mut world);
     world
 }
