@@ -81,10 +81,7 @@ const fn kind_name(kind: ClassKind) -> &'static str {
 
 /// Returns Python, the files and the packages, each with its version or digest.
 fn versions(code: &Code) -> impl Iterator<Item = (&str, &str)> {
-    static NOTHING: std::sync::LazyLock<Code> = std::sync::LazyLock::new(Code::default);
-    let names = code.fingerprint.differing(&NOTHING.fingerprint).into_iter();
-    let names = names.filter(|name| !name.starts_with(CLASS_PART) && *name != RULE);
-    names.filter_map(|name| Some((name, code.fingerprint.get(name)?)))
+    code.fingerprint.parts().filter(|(name, _)| !name.starts_with(CLASS_PART) && *name != RULE)
 }
 
 fn to_json(list: &ClassList, code: Option<&Code>) -> Json {

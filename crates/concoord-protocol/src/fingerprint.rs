@@ -53,6 +53,11 @@ impl Fingerprint {
         self.0.get(name).map(String::as_str)
     }
 
+    /// Returns each file and package with its digest or version.
+    pub fn parts(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, version)| (name.as_str(), version.as_str()))
+    }
+
     /// Returns which releases of its packages the code may run with.
     #[must_use]
     pub fn package_rule(&self) -> PackageRule {

@@ -241,7 +241,7 @@ def test_replica_restarts_with_any_name_of_a_renamed_class(site: Classes) -> Non
     site.run("upgrade", "--rename", "chat.Room=live.Room")
     assert site.restart() == site.restart("-o", "live.Room") == []
     (warning,) = site.restart("-o", "chat.Room")
-    assert "-o chat.Room" in warning
+    assert "chat.Room is a former name of live.Room" in warning
     site.start(1, "-b", site.address(0), "-o", "chat.Room")
     until(site.has_equal_digests)
 

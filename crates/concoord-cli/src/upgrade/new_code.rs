@@ -33,7 +33,7 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
     }
     if plan.hosted.is_empty() {
         // A worker without classes ends the parked calls of the last one.
-        let python = parts(&old.fingerprint).filter(|(name, _)| *name == PYTHON);
+        let python = old.fingerprint.parts().filter(|(name, _)| *name == PYTHON);
         return Ok(Code { fingerprint: fingerprint(python)?, ..Code::default() });
     }
     let load =
@@ -83,8 +83,10 @@ fn with_ready_made(stored: &Code, ready_made: &Code, classes: &[String]) -> Resu
     let both = || ready_made.interfaces.iter().chain(&stored.interfaces);
     let interfaces = classes.iter().filter_map(|class| both().find(|it| it.class == *class));
     let class_parts = Vec::from_iter(classes.iter().skip(1).map(|it| format!("{CLASS_PART}{it}")));
-    let files = parts(&ready_made.fingerprint);
-    let parts = parts(&stored.fingerprint)
+    let files = ready_made.fingerprint.parts();
+    let parts = stored
+        .fingerprint
+        .parts()
         .chain(files.filter(|(name, _)| *name != PYTHON && !name.starts_with(CLASS_PART)))
         .chain(class_parts.iter().map(|name| (name.as_str(), "hosted")));
     Ok(Code {
@@ -101,10 +103,4 @@ fn fingerprint<'a>(
     Fingerprint::new(parts).ok_or_else(|| {
         Failure::new(Exit::Refused, "the code has too many files: run the command in its folder")
     })
-}
-
-/// Returns each file and package with its digest or version.
-pub(crate) fn parts(all: &Fingerprint) -> impl Iterator<Item = (&str, &str)> {
-    static EMPTY: std::sync::LazyLock<Fingerprint> = std::sync::LazyLock::new(Fingerprint::default);
-    all.differing(&EMPTY).into_iter().filter_map(|name| Some((name, all.get(name)?)))
 }

@@ -140,19 +140,15 @@ fn fake_python(folder: &Path) -> String {
 }
 
 #[test]
-fn replica_of_another_class_is_refused_and_both_sides_log_it() {
+fn replica_of_another_class_joins_and_names_the_command_that_adds_it() {
     let scratch = tempfile::tempdir().unwrap();
     let (python, class) = (fake_python(scratch.path()), scratch.path().to_str().unwrap());
     let host = Host::new();
     let counters = host.start(&[]);
     let boot = counters.address.to_string();
-    let mut other = host.spawn(&["-o", class, "--python", &python, "-b", &boot]);
-    assert_eq!(other.wait_for_exit(), 1);
-    let sentence = format!("this cluster hosts {}, not {class}", concoord::proxy::Counter::CLASS);
-    assert!(other.log().contains(&format!("{boot} refuses this replica: {sentence}")));
-    let refused = format!("refused {}: {sentence}", other.address);
-    until("the other replica logs the refusal", || counters.log().contains(&refused));
-    assert_eq!(counters.members(), 1);
+    let other = host.start(&["-o", class, "--python", &python, "-b", &boot]);
+    until("it warns", || other.log().contains(&format!("`concoord upgrade {class}` adds it")));
+    assert_eq!(other.status().unwrap().class, concoord::proxy::Counter::CLASS);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_core::format::durable::Snapshot;
-use concoord_core::replica::Hosting;
+use concoord_core::replica::{Hosting, Replica};
 use concoord_protocol::code::Code;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
@@ -63,7 +63,8 @@ pub async fn inspect(spec: WorkerSpec) -> Result<Arc<Code>, LoadError> {
 
 /// Tells the operator how to switch, if the cluster runs other code than the local one, or has
 /// another rule than that of `--packages`.
-pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, cluster: &Code) {
+pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, replica: &Replica) {
+    let cluster = replica.code();
     let rule = cluster.fingerprint.package_rule();
     if let Some(named) = packages.filter(|named| *named != rule) {
         let class = cluster.interfaces.first().map_or("CLASS", |it| &it.class);
@@ -79,8 +80,16 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, clu
     let Some(class) = local.classes().into_iter().next() else { return };
     let fingerprint = local.fingerprint.with_rule(rule);
     let differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
-    let mut unknown = local.classes();
-    unknown.retain(|class| !cluster.has(class));
+    let mut unknown = Vec::new();
+    for name in local.classes() {
+        match replica.interface_of(&name).map(|interface| &interface.class) {
+            Some(present) if *present != name => {
+                tracing::warn!("{name} is a former name of {present}: change the option -o");
+            }
+            Some(_) => {}
+            None => unknown.push(name),
+        }
+    }
     if !unknown.is_empty() {
         let (named, words) = (unknown.join(" and -o "), unknown.join(" "));
         tracing::warn!(

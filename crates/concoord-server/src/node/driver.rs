@@ -459,7 +459,7 @@ impl Driver {
                     local_code::report_difference(
                         &self.local_code,
                         self.workers.spec().packages,
-                        self.replica.borrow().code(),
+                        &self.replica.borrow(),
                     );
                     serving();
                 }
