@@ -9,8 +9,9 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::{ConnectionId, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::SnapshotMetadata;
-use concoord_protocol::message::{Answer, HostedCall, Purpose, Request, StepProgress, Welcome};
+use concoord_protocol::message::{
+    Answer, HostedCall, Purpose, Request, SnapshotMetadata, StepProgress, Welcome,
+};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 

@@ -64,25 +64,6 @@
 //! joins again as a new replica. So it must not learn of its removal before that is persisted: see
 //! `persisted_views`.
 //!
-//! # Continuing alone
-//!
-//! With two voters every commit needs both, so the log can't remove a dead one. The other voter
-//! continues alone if
-//!
-//! 1. the dead one is proven dead ([`Liveness`](crate::replica::base::Liveness)),
-//! 2. this replica has all committed entries: it is no witness, and its log has no unapplied entry
-//!    that promotes a learner or removes this replica,
-//! 3. the dead one, if it is durable, has persisted the present view. Otherwise it might restart
-//!    with an older view, and form a quorum with a replica that was removed since.
-//! 4. this replica has heard from the dead one since it started. Otherwise that one may have
-//!    continued alone in the meantime.
-//!
-//! This raises the recovery epoch. If the other replica is started again after all, it has a lower
-//! epoch, so it deletes its state and joins again. An operator may force a replica to continue
-//! alone without these conditions; then committed entries may be lost.
-//!
-//! `docs/internals/members.md` explains why this is sound, and when it is not.
-//!
 //! # Examples
 //!
 //! `tests/golden` shows these cases message by message:
@@ -90,8 +71,6 @@
 //! - `join.txt`: a replica joins and is promoted
 //! - `leave.txt`: a follower and a leader leave
 //! - `member_silent.txt`: a silent member is removed
-//! - `two_voters_proof.txt`: one of two voters continues alone
-//! - `two_voters_no_proof.txt`: without proof it does not
 
 mod admin;
 mod changes;

@@ -37,47 +37,37 @@
 //! - `call_repeated.txt`: a client sends a call again
 //! - `session_contested_expiry.txt`: a client returns while its expiration is in the log
 
+mod admission;
 mod connections;
+mod outcomes;
 mod pending;
 mod proposal_queue;
+mod proposing;
 mod reads;
 mod replies;
 mod session_activity;
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, Refusal, SessionId};
-use concoord_protocol::classes::ClassKind;
-use concoord_protocol::interface::{Interface, is_callable};
-use concoord_protocol::limits::{
-    ARGUMENT_BYTES_MAX, FORWARDED_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
-    SESSION_IDLE_REPLY_BYTES,
-};
-use concoord_protocol::message::{Answer, ClientHello, Request, Welcome};
-use concoord_protocol::operation::Operation;
+use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, SessionId};
+use concoord_protocol::limits::{RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
+use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::view::ReplicaId;
-use tracing::Level;
 
+use self::admission::{interface_for_client, refusal};
 use self::connections::{Connections, OverLimit};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
+pub(crate) use self::proposing::Room;
 use self::reads::{Read, ReadKind, Reads};
 use self::replies::Replies;
 use self::session_activity::SessionActivity;
-use crate::format::entry::{Command, StepId, in_parts, pack};
-use crate::machine::session::Sessions;
-use crate::machine::{Effect, Ending, Machine};
-use crate::peer::PeerMessage;
+use crate::format::entry::Command;
 use crate::replica::base::Base;
 use crate::replica::events::{Action, WorkerAction};
-use crate::replica::readiness::{NotReady, text};
-
-/// How long a durable leader collects calls while an entry is uncommitted. It is longer than disks
-/// and network of one site take, and short compared to a round trip between continents.
-const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
+use crate::replica::readiness::NotReady;
 
 /// The open requests of the clients that are connected to this replica. This state is not
 /// replicated.
@@ -100,54 +90,7 @@ pub(crate) struct Requests {
     proposed_at: Duration,
 }
 
-/// How many of the queued commands a leader may propose.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
-    /// As many as the consensus takes.
-    Any,
-    /// Only commands to skip a call: workers wait for them. Calls stay in the queue. There they
-    /// count towards the limits of their clients; in a worker that lags they would fill the memory.
-    Skips,
-}
-
 impl Requests {
-    /// Answers the hello of a client.
-    pub(crate) fn answer_hello(
-        hello: &ClientHello,
-        base: &Base,
-        not_ready: Option<NotReady>,
-    ) -> Welcome {
-        let Some(view) = base.joined_view().filter(|view| !view.is_provisional()) else {
-            return Welcome::NotYet(text(not_ready));
-        };
-        let versions = base.config().member.versions;
-        let Some(version) = versions.negotiate(hello.versions) else {
-            return Welcome::Refused(format!(
-                "it supports protocol version {versions}, and the client {}: install the same \
-                 release of ConCoord on both sides",
-                hello.versions
-            ));
-        };
-        let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
-        // A session may use other classes, too. So it continues if the first one was removed.
-        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
-            && let Err(refusal) = interface_for_client(wanted, &base.machine)
-        {
-            return Welcome::Refused(refusal.to_string());
-        }
-        let leader = base.serving_leader().and_then(|leader| view.member(leader));
-        Welcome::Client {
-            cluster: view.cluster,
-            version,
-            replica: base.config().member.address.clone(),
-            leader: leader.map(|leader| leader.address.clone()),
-            members: view.voters_with_objects().map(|member| member.address.clone()).collect(),
-            class: base.machine.default_class().into(),
-            session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
-                .unwrap_or(u64::MAX),
-        }
-    }
-
     pub(crate) fn connected(&mut self, connection: ConnectionId, origin: Origin) {
         self.connections.add(connection, origin.bounded());
     }
@@ -316,54 +259,10 @@ impl Requests {
         }
     }
 
-    fn expire_sessions(&mut self, base: &mut Base) {
-        // The last expirations may still be in the queue.
-        if self.queue.has_expirations() {
-            return;
-        }
-        // The leader has recorded the activity of its own clients itself.
-        self.activity.take_unreported();
-        let applied = base.consensus.applied_index();
-        let silent = self.activity.silent(silent_since(base), applied);
-        self.queue.extend(silent.into_iter().map(Command::Expire));
-        // A client that acknowledges no replies would fill the memory of all replicas.
-        for session in base.machine.state().sessions.overfull() {
-            if self.activity.is_expiring(session) {
-                continue;
-            }
-            self.queue.push(Command::Expire(session));
-            let text =
-                format!("session {session} expires: its client does not acknowledge replies");
-            base.note(Level::WARN, text);
-        }
-    }
-
-    /// Removes queued expirations of sessions that have become active again.
-    fn drop_outdated_expirations(&mut self, base: &Base) {
-        if !self.queue.has_expirations() {
-            return;
-        }
-        let since = silent_since(base);
-        let overfull = LazyCell::new(|| base.machine.state().sessions.overfull());
-        let Self { queue, activity, .. } = self;
-        queue.retain_own(|command| {
-            let Command::Expire(session) = command else { return true };
-            activity.is_silent(*session, since) || overfull.contains(session)
-        });
-    }
-
     /// Whether the log contains an unapplied expiration of a session that has been active since.
     /// Until the expiration is applied, the leader confirms no read index.
     pub(crate) fn has_contested_expiration(&self, base: &Base) -> bool {
         base.is_serving_leader() && self.activity.contested_index() > base.consensus.applied_index()
-    }
-
-    /// Reports the active sessions to the leader.
-    fn report_active_sessions(&mut self, leader: ReplicaId, base: &mut Base) {
-        let sessions = self.activity.take_unreported();
-        if !sessions.is_empty() {
-            base.send(leader, PeerMessage::ActiveSessions(sessions));
-        }
     }
 
     /// Another replica reports that these sessions are active.
@@ -376,126 +275,6 @@ impl Requests {
     /// Starts to count the silence of all sessions now.
     pub(crate) fn reset_activity(&mut self, base: &Base) {
         self.activity.reset(base.machine.state().sessions.ids(), base.now());
-    }
-
-    /// Proposes the queued commands, or forwards them to the leader.
-    pub(crate) fn propose(&mut self, room: Room, base: &mut Base) {
-        if base.is_serving_leader() {
-            self.propose_entries(room, base);
-        } else if let Some(leader) = base.serving_leader() {
-            for commands in in_parts(self.take_to_forward(base.now())) {
-                base.send(leader, PeerMessage::Forward(commands));
-            }
-        } else {
-            // All open requests stay in `pending`, and are submitted again when there is a leader.
-            self.queue.clear();
-            self.leader = None;
-        }
-    }
-
-    /// Proposes the queue as few entries.
-    fn propose_entries(&mut self, room: Room, base: &mut Base) {
-        // Propose nothing while a change of the members is pending. Otherwise an entry after the
-        // removal of a third voter could be committed with the vote of that one. If the leader then
-        // dies, the other remaining voter continues alone, without that entry.
-        if base.consensus.is_changing() {
-            return;
-        }
-        self.drop_outdated_expirations(base);
-        // While the disks write, collect calls for one larger entry. Many small entries would each
-        // cost a write on every disk.
-        if base.config().member.durable
-            && base.consensus.uncommitted() > 0
-            && room == Room::Any
-            && base.now() < self.proposed_at + BATCH_DELAY_MAX
-            && !self.queue.fills_entry()
-        {
-            return;
-        }
-        let times = base.entry_times();
-        // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
-        if room == Room::Any {
-            let timer = base.machine.due();
-            let applied_ms = base.machine.state().clock_ms;
-            if base.clock.must_wake(timer, applied_ms, times.clock_ms) {
-                self.queue.push(Command::Wake);
-            }
-            self.drop_abandoned();
-        }
-        let most = match room {
-            Room::Any => self.queue.len(),
-            // `enqueue_skip` puts them at the front.
-            Room::Skips => {
-                let commands = self.queue.iter();
-                commands.take_while(|command| matches!(command, Command::Skip(..))).count()
-            }
-        };
-        let mut proposed = 0;
-        for (entry, commands) in pack(times, self.queue.iter().take(most)) {
-            // The consensus refuses entries while too many are uncommitted. The rest stays in the
-            // queue.
-            if !base.consensus.propose(entry) {
-                break;
-            }
-            proposed += commands;
-        }
-        if proposed > 0 {
-            self.proposed_at = base.now();
-        }
-        let index = base.consensus.last_index();
-        let Self { queue, activity, .. } = self;
-        queue.take(proposed, |command| {
-            if let Command::Expire(session) = *command {
-                activity.expire(session, index);
-            }
-        });
-    }
-
-    /// Takes the commands that may be forwarded now from the queue. They keep their order, so the
-    /// calls of a client are committed in order unless a message is lost.
-    fn take_to_forward(&mut self, now: Duration) -> Vec<Command> {
-        self.drop_abandoned();
-        let mut commands = 0;
-        for command in self.queue.iter() {
-            if self.pending.sent_bytes() >= FORWARDED_BYTES_MAX {
-                break;
-            }
-            self.pending.forward(command, now);
-            commands += 1;
-        }
-        let mut taken = Vec::with_capacity(commands);
-        self.queue.take(commands, |command| taken.push(Arc::unwrap_or_clone(command)));
-        taken
-    }
-
-    /// Queues a command of this replica.
-    pub(crate) fn enqueue(&mut self, command: Command) {
-        self.queue.push(command);
-    }
-
-    /// Queues the command that makes all replicas skip a call, before all others: they may wait for
-    /// it.
-    pub(crate) fn enqueue_skip(&mut self, step: StepId) {
-        let skip = Command::Skip(step);
-        if !self.queue.iter().any(|command| *command == skip) {
-            self.queue.push_first(skip);
-        }
-    }
-
-    /// Queues commands that another replica has forwarded.
-    pub(crate) fn handle_forwarded(
-        &mut self,
-        from: ReplicaId,
-        commands: Vec<Command>,
-        now: Duration,
-    ) {
-        for command in commands {
-            if let Command::Call(call) = &command {
-                // The client was active at that replica.
-                self.activity.renew(call.session, now);
-            }
-            self.queue.push_forwarded(from, command);
-        }
     }
 
     /// Submits all open requests again if there is a new leader or term. The sessions detect those
@@ -664,120 +443,6 @@ impl Requests {
         }
     }
 
-    /// An entry with that call is applied.
-    pub(crate) fn applied(&mut self, call: &Call) {
-        self.pending.applied(call.id());
-    }
-
-    /// Handles an effect of an applied command: answers the client, if it is connected to this
-    /// replica.
-    pub(crate) fn effect(
-        &mut self,
-        effect: Effect,
-        me: ReplicaId,
-        now: Duration,
-        actions: &mut Vec<Action>,
-    ) {
-        match effect {
-            Effect::Opened(replica, connection, result) => {
-                if let Ok(session) = result {
-                    self.activity.opened(session, now);
-                }
-                if replica == me && self.pending.remove(RequestKey::Open(connection)).is_some() {
-                    if let Ok(session) = result {
-                        self.activity.opened_here(session, connection);
-                    }
-                    let answer = result.map_or_else(Answer::NotOpened, Answer::Opened);
-                    actions.push(Action::Answer(connection, answer));
-                }
-            }
-            Effect::Replied(call, outcome) => self.reply(call, outcome, actions),
-            Effect::Parked(call) => self.park(call, actions),
-            Effect::Ended(session, ending) => self.end_session(session, ending, actions),
-            Effect::Host(_)
-            | Effect::HostDeferred(..)
-            | Effect::Skip(_)
-            | Effect::Checkpoint
-            | Effect::Upgraded(_)
-            | Effect::UpgradeAborted(_) => {}
-        }
-    }
-
-    /// Sends the reply of a call, if its client is connected to this replica.
-    fn reply(&mut self, call: CallId, outcome: Outcome, actions: &mut Vec<Action>) {
-        // The client may wait for the call itself, or for its cancellation. End all of them.
-        let waiting = self.end_request(RequestKey::Call(call));
-        let parked = self.unpark(call);
-        let cancelled = self.end_request(RequestKey::Cancel(call));
-        if let Some(connection) = waiting.or(parked).or(cancelled)
-            && let Some(replies) = self.connections.replies(connection)
-        {
-            replies.send(connection, (call.sequence, outcome), actions);
-        }
-    }
-
-    /// Removes a request. Returns the connection that waits for the answer.
-    fn end_request(&mut self, key: RequestKey) -> Option<ConnectionId> {
-        let request = self.pending.remove(key)?;
-        self.connections.discharge(request.connection, request.bytes());
-        Some(request.connection)
-    }
-
-    /// The call is parked: its reply may take any time, so it no longer counts towards the limit of
-    /// open calls.
-    fn park(&mut self, call: CallId, actions: &mut Vec<Action>) {
-        let Some(connection) = self.end_request(RequestKey::Call(call)) else { return };
-        self.unpark(call);
-        self.parked.insert(call, connection);
-        actions.push(match self.connections.park(connection) {
-            Ok(()) => Action::Answer(connection, Answer::Parked { sequence: call.sequence }),
-            Err(OverLimit) => Action::Disconnect(connection),
-        });
-    }
-
-    fn unpark(&mut self, call: CallId) -> Option<ConnectionId> {
-        self.parked.remove(&call).inspect(|connection| self.connections.unpark(*connection))
-    }
-
-    /// Answers the request to end the session, or tells its client that it has expired. Forgets its
-    /// parked calls and cancellations: they get no reply.
-    fn end_session(&mut self, session: SessionId, ending: Ending, actions: &mut Vec<Action>) {
-        let first = CallId { session, sequence: 0 };
-        let last = CallId { session, sequence: u64::MAX };
-        for (_, connection) in self.parked.extract_if(first..=last, |_, _| true) {
-            self.connections.unpark(connection);
-        }
-        for connection in self.pending.remove_cancellations(session) {
-            self.connections.discharge(connection, 0);
-        }
-        if let Some(connection) = self.end_request(RequestKey::Close(session)) {
-            actions.push(Action::Answer(connection, Answer::Closed(session)));
-        }
-        if let Some(connection) = self.activity.ended(session)
-            && ending == Ending::Expired
-        {
-            actions.push(Action::Answer(connection, Answer::Expired(session)));
-        }
-    }
-
-    /// Answers the calls whose entries a snapshot has replaced.
-    pub(crate) fn reply_from_snapshot(&mut self, sessions: &Sessions, actions: &mut Vec<Action>) {
-        let calls = self.pending.calls().chain(self.parked.keys().copied());
-        for call in calls.collect::<Vec<_>>() {
-            let CallId { session, sequence } = call;
-            if let Some(outcome) = sessions.outcome(session, sequence).cloned() {
-                if sessions.was_parked(session, sequence) {
-                    // The client must know that the call was parked, since it acknowledges such
-                    // replies one by one.
-                    self.park(call, actions);
-                }
-                self.reply(call, outcome, actions);
-            } else if sessions.is_parked(session, sequence) {
-                self.park(call, actions);
-            }
-        }
-    }
-
     /// Returns the number of commands that wait to be proposed, and that of parked calls.
     pub(crate) fn queued_and_parked(&self) -> (usize, usize) {
         (self.queue.len(), self.parked.len())
@@ -787,56 +452,4 @@ impl Requests {
         let answers = self.connections.ids().map(|id| Action::Answer(id, answer.clone()));
         base.actions.extend(answers);
     }
-}
-
-/// Returns the reason if this call is invalid, whatever the state of the object.
-fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
-    let bytes = call.arguments.len();
-    if bytes > ARGUMENT_BYTES_MAX {
-        return Some(Refusal::TooLarge { bytes: bytes as u64, max: ARGUMENT_BYTES_MAX as u64 });
-    }
-    let names = [Some(&call.object), call.guard.as_ref().map(|guard| &guard.object)];
-    let mut words = names.iter().flatten().flat_map(|name| [&name.class, &name.name]);
-    if words.any(|word| word.len() > NAME_BYTES_MAX) {
-        let words = format!("the name of an object has at most {NAME_BYTES_MAX} bytes");
-        return Some(Refusal::NoSuchObject(words));
-    }
-    if call.received.len() > RECEIVED_MAX {
-        let words = format!("a call acknowledges at most {RECEIVED_MAX} received replies");
-        return Some(Refusal::Malformed(words));
-    }
-    if let Some(operation) = Operation::of(&call.method) {
-        let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
-        let words = "this read must bypass the log, so it can't acknowledge replies";
-        return would_be_logged.then(|| Refusal::Malformed(words.into()));
-    }
-    // This replica may not have applied the latest upgrade. So a call of an unknown class or method
-    // enters the log, unless the class is a built-in one, and the state machine checks it.
-    let class = machine.class(&call.object.class);
-    let may_exist = match class.filter(|class| class.kind == ClassKind::BuiltIn) {
-        Some(class) => class.interface.method(&call.method).is_some(),
-        None => call.method.len() <= METHOD_BYTES_MAX,
-    };
-    (!is_callable(&call.method) || !may_exist).then(|| {
-        let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());
-        Refusal::NoSuchMethod { class: shorten(class), method: shorten(&call.method) }
-    })
-}
-
-/// Returns the interface of a class, or tells the client that there is none. That of a pending
-/// upgrade counts: the leader may have committed it, and answered the operator.
-fn interface_for_client<'a>(class: &str, machine: &'a Machine) -> Result<&'a Interface, Refusal> {
-    let pending = machine.pending_upgrade().into_iter();
-    let mut pending = pending.flat_map(|it| it.code.interfaces.iter().chain(&it.changes.embedded));
-    let found = machine.interface_of(class).or_else(|| pending.find(|it| it.class == class));
-    found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
-}
-
-/// Returns the earliest last contact with which a session stays open.
-fn silent_since(base: &Base) -> Duration {
-    base.now().saturating_sub(base.config().session_timeout)
-}
-
-fn shorten(name: &str) -> String {
-    name.chars().take(64).collect()
 }

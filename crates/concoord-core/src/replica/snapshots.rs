@@ -13,17 +13,7 @@
 //! 3. The finished snapshot goes to the disk, to the clients, and to peers that lag.
 //!    `raft::snapshot_offers` describes the transfer to a peer.
 //!
-//! # States that contain sets
-//!
-//! The iteration order of a Python set depends on its history. A replica that starts from a
-//! snapshot would iterate differently from one that has run all calls, and their objects would
-//! diverge. If a state contains sets, replicas therefore capture it at the same index, which the
-//! log names ([`Command::Checkpoint`]), and there each worker reloads its own snapshot.
-//!
-//! A checkpoint needs a quorum, and the quorum may need the very replica that waits for a snapshot.
-//! So each replica with a worker keeps its last snapshot and, if its state contains sets, the log
-//! after it. If no new snapshot is ready within [`FALLBACK_AFTER`], the leader sends this *fallback
-//! snapshot*. It also does so for a state without sets, if it still has the log after the fallback.
+//! `checkpoints` describes what differs for a state that contains Python sets.
 //!
 //! # States that can't be saved
 //!
@@ -40,6 +30,7 @@
 //! - `snapshot_fallback.txt`: no new checkpoint can be committed
 //! - `backup.txt`: a backup, and a cluster that starts from it
 
+mod checkpoints;
 mod witness_log;
 
 use std::time::Duration;
@@ -47,16 +38,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::limits::CHECKPOINT_LOG_BYTES;
-use concoord_protocol::message::Answer;
-use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{Answer, SnapshotMetadata};
 use concoord_protocol::view::Change;
 use tracing::Level;
 
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
 use crate::format::durable::{Persist, Record, Snapshot};
-use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::{CapturedState, State};
 use crate::raft::{Audience, SnapshotPosition};
@@ -65,16 +53,6 @@ use crate::replica::events::{Action, WorkerAction};
 
 /// Maximum concurrent backups. Further clients must try again.
 const BACKUPS_MAX: usize = 8;
-
-/// A checkpoint that is not applied within this time is proposed again.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a peer waits for a new snapshot before it gets the last one and a longer log.
-const FALLBACK_AFTER: Duration = Duration::from_secs(1);
-
-/// The shortest time between two checkpoints that only replace an old one. Calls wait for each
-/// attempt, also if the state can't be written.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause after the worker has failed to write its objects. It doubles with each further failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -433,111 +411,6 @@ impl Snapshots {
                 Action::Answer(connection, Answer::NoBackup(busy.into()))
             };
             base.actions.push(action);
-        }
-    }
-}
-
-/// Checkpoints, for states that contain sets.
-impl Snapshots {
-    /// The worker found sets in its state. If it was to write a snapshot, that is of no use.
-    pub(crate) fn handle_sets_found(&mut self, number: u64, base: &mut Base) {
-        self.checkpoints.has_sets = true;
-        self.checkpoints.is_wanted = true;
-        if self.capture.as_ref().is_some_and(|capture| capture.number == number) {
-            self.discard();
-            base.consensus.abandon_snapshot();
-        }
-        self.keep_log(base);
-    }
-
-    /// Whether the state has contained sets, here or on the replica that it came from.
-    fn has_sets(&self, base: &Base) -> bool {
-        base.machine.has_worker()
-            && (self.checkpoints.has_sets || base.machine.state().last_checkpoint > 0)
-    }
-
-    /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
-    pub(crate) fn propose_checkpoint(&mut self, base: &Base) -> Option<Command> {
-        let now = base.now();
-        let checkpoints = &mut self.checkpoints;
-        if !checkpoints.is_wanted || base.machine.pending_upgrade().is_some() {
-            return None;
-        }
-        // The last proposal may still be committed.
-        if checkpoints.proposed.is_some_and(|at| now < at + CHECKPOINT_TIMEOUT) {
-            return None;
-        }
-        checkpoints.proposed = Some(now);
-        Some(Command::Checkpoint(base.machine.state().last_checkpoint))
-    }
-
-    /// Applies the checkpoint in the entry of that index and term: the worker writes its
-    /// state and reloads it.
-    pub(crate) fn apply_checkpoint(&mut self, at: (u64, u64), base: &mut Base) {
-        self.checkpoints.is_wanted = false;
-        self.checkpoints.proposed = None;
-        let number = base.machine.next_number();
-        let position = base.consensus.begin_snapshot_at(at, &base.machine.state().view);
-        // A capture that is under way contains sets, too.
-        let before = self.capture.take();
-        let save = self.is_save_due(base) || before.is_some_and(|capture| capture.save);
-        let has_new_code = self.capture_started(save, base);
-        let state = base.machine.capture();
-        self.capture = Some(Capture { number, position, state, save, has_new_code });
-        base.actions.push(Action::Worker(WorkerAction::Checkpoint(number, base.view().version)));
-    }
-
-    /// Sets the snapshot that a peer gets if no newer one is ready in time.
-    pub(crate) fn set_fallback(
-        &mut self,
-        fallback: Option<(SnapshotPosition, Snapshot)>,
-        base: &mut Base,
-    ) {
-        // Without hosted objects a new snapshot is ready at once.
-        self.fallback = if base.machine.has_worker() { fallback } else { None };
-        self.keep_log(base);
-    }
-
-    /// Keeps the log after the fallback snapshot, for a peer that starts from it.
-    pub(crate) fn keep_log(&self, base: &mut Base) {
-        // Without sets, a new snapshot needs no quorum.
-        let is_needed = self.has_sets(base);
-        let fallback = if is_needed { self.fallback.as_ref() } else { None };
-        base.consensus.keep_after(fallback.map(|(position, _)| position.index));
-    }
-
-    /// Returns the fallback snapshot, if the log still contains all entries after it.
-    fn usable_fallback(&self, base: &Base) -> Option<&(SnapshotPosition, Snapshot)> {
-        let fallback = self.fallback.as_ref()?;
-        base.consensus.has_log_after(fallback.0.index).then_some(fallback)
-    }
-
-    /// Offers the fallback snapshot to a peer that has waited for a new one for too long.
-    fn offer_fallback(&mut self, base: &mut Base) {
-        let now = base.now();
-        let since = *self.peer_waits_since.get_or_insert(now);
-        if now < since + FALLBACK_AFTER {
-            return;
-        }
-        if let Some((position, snapshot)) = self.usable_fallback(base).cloned() {
-            self.offer(position, snapshot, base);
-        }
-    }
-
-    /// While there is a quorum, replaces a checkpoint that is missing or whose log has grown long.
-    pub(crate) fn renew_checkpoint(&mut self, base: &Base) {
-        if !self.has_sets(base) || !base.consensus.is_leader() || self.is_pausing(base) {
-            return;
-        }
-        // The last attempt may have failed: don't stop the calls again at once.
-        let now = base.now();
-        if self.checkpoints.renewed.is_some_and(|renewed| now < renewed + RENEW_INTERVAL) {
-            return;
-        }
-        let is_log_short = base.consensus.bytes() < CHECKPOINT_LOG_BYTES;
-        if self.usable_fallback(base).is_none() || !is_log_short {
-            self.checkpoints.renewed = Some(now);
-            self.checkpoints.is_wanted = true;
         }
     }
 }

@@ -7,8 +7,7 @@ use tracing::Level;
 
 use super::Remedy;
 use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
-use crate::format::entry::StepId;
-use crate::format::entry::{Command, unpack};
+use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, PeerMessage};
 use crate::replica::base::Base;

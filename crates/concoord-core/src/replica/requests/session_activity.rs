@@ -18,10 +18,18 @@
 //! then ends nevertheless. So the leader confirms no read index until that entry is applied, and no
 //! keep-alive confirms a session that is about to end.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use concoord_protocol::call::{ConnectionId, SessionId};
+use concoord_protocol::view::ReplicaId;
+use tracing::Level;
+
+use super::Requests;
+use crate::format::entry::Command;
+use crate::peer::PeerMessage;
+use crate::replica::base::Base;
 
 #[derive(Default)]
 pub(super) struct SessionActivity {
@@ -138,4 +146,55 @@ impl SessionActivity {
         self.expiring.clear();
         self.contested_index = 0;
     }
+}
+
+impl Requests {
+    pub(super) fn expire_sessions(&mut self, base: &mut Base) {
+        // The last expirations may still be in the queue.
+        if self.queue.has_expirations() {
+            return;
+        }
+        // The leader has recorded the activity of its own clients itself.
+        self.activity.take_unreported();
+        let applied = base.consensus.applied_index();
+        let silent = self.activity.silent(silent_since(base), applied);
+        self.queue.extend(silent.into_iter().map(Command::Expire));
+        // A client that acknowledges no replies would fill the memory of all replicas.
+        for session in base.machine.state().sessions.overfull() {
+            if self.activity.is_expiring(session) {
+                continue;
+            }
+            self.queue.push(Command::Expire(session));
+            let text =
+                format!("session {session} expires: its client does not acknowledge replies");
+            base.note(Level::WARN, text);
+        }
+    }
+
+    /// Removes queued expirations of sessions that have become active again.
+    pub(super) fn drop_outdated_expirations(&mut self, base: &Base) {
+        if !self.queue.has_expirations() {
+            return;
+        }
+        let since = silent_since(base);
+        let overfull = LazyCell::new(|| base.machine.state().sessions.overfull());
+        let Self { queue, activity, .. } = self;
+        queue.retain_own(|command| {
+            let Command::Expire(session) = command else { return true };
+            activity.is_silent(*session, since) || overfull.contains(session)
+        });
+    }
+
+    /// Reports the active sessions to the leader.
+    pub(super) fn report_active_sessions(&mut self, leader: ReplicaId, base: &mut Base) {
+        let sessions = self.activity.take_unreported();
+        if !sessions.is_empty() {
+            base.send(leader, PeerMessage::ActiveSessions(sessions));
+        }
+    }
+}
+
+/// Returns the earliest last contact with which a session stays open.
+fn silent_since(base: &Base) -> Duration {
+    base.now().saturating_sub(base.config().session_timeout)
 }

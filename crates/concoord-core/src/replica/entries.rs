@@ -1,0 +1,218 @@
+//! Applies the committed log: entries, changes of the members, and snapshots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::message::HostedCall;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Change, ReplicaId};
+
+use super::Replica;
+use crate::error::{FatalError, RestoreError};
+use crate::format::durable::Snapshot;
+use crate::format::entry::{Command, Times, unpack};
+use crate::machine::{Catalog, Effect, Machine};
+use crate::raft::{Committed, GENESIS};
+use crate::replica::base::Base;
+use crate::replica::events::{Action, CodeAction, WorkerAction};
+use crate::replica::requests::Requests;
+
+impl Replica {
+    /// Applies a committed part of the log.
+    ///
+    /// # Errors
+    /// If this replica can't apply it, and so must stop.
+    pub(super) fn apply(&mut self, committed: Committed) -> Result<(), FatalError> {
+        match committed {
+            // The first entry of a leader has no commands, and a witness has no objects to apply
+            // them to.
+            Committed::Entry { data, .. } if data.is_empty() || self.base.is_witness() => {}
+            Committed::Entry { index, term, data } => self.apply_entry((index, term), &data)?,
+            Committed::Change { index, change } => {
+                if let Some(change) = change {
+                    self.apply_change(index, change)?;
+                }
+            }
+            Committed::Snapshot(snapshot) => {
+                self.restore(&snapshot)?;
+                self.membership.snapshot_installed();
+                let Base { machine, actions, .. } = &mut self.base;
+                self.requests.reply_from_snapshot(&machine.state().sessions, actions);
+                self.view_changed();
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, (index, term): (u64, u64), data: &[u8]) -> Result<(), FatalError> {
+        let (times, commands) =
+            unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
+        let old = Arc::clone(self.base.machine.catalog());
+        self.base.machine.set_times(times);
+        let (machine, mut effects) = self.machine_at(index);
+        // Timers that are due fire before the commands.
+        machine.begin((index, term), &mut |effect| effects.handle(effect));
+        // Apply the commands in order. `Machine` detects calls that have run before.
+        for command in commands {
+            if let Command::Call(call) = &command {
+                effects.requests.applied(call);
+            }
+            machine.apply(index, command, &mut |effect| effects.handle(effect))?;
+        }
+        effects.pass_calls();
+        let is_checkpoint = effects.is_checkpoint;
+        if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
+            self.snapshots.code_changed(&mut self.base);
+            self.disconnect_if_read_only_changed(&old);
+        }
+        if is_checkpoint {
+            self.snapshots.apply_checkpoint((index, term), &mut self.base);
+        }
+        self.upgrades.prepare(&mut self.base);
+        self.rejoin_if_skipped_call_ran();
+        Ok(())
+    }
+
+    /// Returns the state machine, and the receiver of its effects for the entry at `index`.
+    fn machine_at(&mut self, index: u64) -> (&mut Machine, EntryEffects<'_>) {
+        let (me, now, version) = (self.base.id(), self.base.now(), self.base.view().version);
+        let Self { requests, base: Base { machine, actions, .. }, .. } = self;
+        let effects = EntryEffects {
+            index,
+            times: Times { time_ms: machine.state().time_ms, clock_ms: machine.state().clock_ms },
+            version,
+            me,
+            now,
+            requests,
+            actions,
+            calls: Vec::new(),
+            is_checkpoint: false,
+        };
+        (machine, effects)
+    }
+
+    fn apply_change(&mut self, index: u64, change: Change) -> Result<(), FatalError> {
+        if let Change::RaiseVersion(version) = change {
+            self.base.config().member.versions.check(version)?;
+            let (machine, mut effects) = self.machine_at(index);
+            machine.version_raised(index, &mut |effect| effects.handle(effect));
+            effects.pass_calls();
+            self.upgrades.prepare(&mut self.base);
+        }
+        let base = &mut self.base;
+        if matches!(change, Change::Promote(_)) && base.view().id().creator == Some(base.id()) {
+            base.actions.push(Action::NewCluster(base.view().cluster));
+        }
+        self.snapshots.members_changed(index, &change, &self.base);
+        self.membership.apply_change(change, &mut self.base);
+        // Replicas that join or leave wait for the commit.
+        self.base.consensus.followers_wait();
+        self.view_changed();
+        Ok(())
+    }
+
+    /// Replaces the state of this replica by the snapshot.
+    pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
+        let Self { base, snapshots, health, .. } = self;
+        base.config().member.versions.check(snapshot.version())?;
+        if base.is_witness() {
+            return snapshots.installed_by_witness(snapshot, base);
+        }
+        // Only witnesses get snapshots without an object, except for the initial state.
+        if snapshot.object.is_none() && snapshot.index > GENESIS {
+            return Err(RestoreError::MembershipOnly);
+        }
+        let old = Arc::clone(base.machine.catalog());
+        let object = base.machine.restore(snapshot)?;
+        let Catalog { code, default_class, .. } = &**base.machine.catalog();
+        if *code != old.code || !code.is_empty() && *default_class != old.default_class {
+            base.actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
+            health.set_loading_code(true);
+        }
+        if let Some(object) = object {
+            base.actions.push(Action::Worker(WorkerAction::Restore(object)));
+            health.begin_restore(snapshot.index, base.now());
+        }
+        snapshots.installed(snapshot, base);
+        self.upgrades.snapshot_installed(base);
+        self.disconnect_if_read_only_changed(&old);
+        Ok(())
+    }
+
+    /// Closes all client connections if a read-only method now writes, or if it or its class has
+    /// gone. The clients then resend their calls, which are authorized and routed anew.
+    fn disconnect_if_read_only_changed(&mut self, old: &Catalog) {
+        let new = self.base.machine.catalog();
+        // Clients learn the default class in the welcome.
+        if !new.keeps_read_only_methods(old) || new.default_class != old.default_class {
+            self.requests.disconnect_all(&mut self.base);
+        }
+    }
+}
+
+/// Passes the effects of one entry to the worker and to the clients.
+struct EntryEffects<'a> {
+    index: u64,
+    times: Times,
+    version: Version,
+    me: ReplicaId,
+    now: Duration,
+    requests: &'a mut Requests,
+    actions: &'a mut Vec<Action>,
+    /// The calls that the worker has yet to get. It gets as many as possible at once.
+    calls: Vec<HostedCall>,
+    /// Whether the entry contains a checkpoint.
+    is_checkpoint: bool,
+}
+
+impl EntryEffects<'_> {
+    fn handle(&mut self, effect: Effect) {
+        match effect {
+            Effect::Host(call) => self.calls.push(call),
+            Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
+                let (version, calls) = (self.version, vec![call]);
+                let apply = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
+                self.actions.push(Action::Worker(apply));
+            }
+            Effect::Skip(number) => {
+                // The call to skip may belong to this entry: the worker must get it first.
+                self.pass_calls();
+                self.actions.push(Action::Worker(WorkerAction::Skip(number)));
+            }
+            Effect::Checkpoint => self.is_checkpoint = true,
+            Effect::Upgraded(code) => {
+                self.pass_calls();
+                let classes = code.as_ref().map(|code| code.classes().join(" and "));
+                let classes = classes.filter(|classes| !classes.is_empty());
+                let classes = classes.as_deref().unwrap_or("the classes");
+                let text = format!("upgraded {classes} at entry {}", self.index);
+                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.extend(code.map(|code| CodeAction::Commit(code).into()));
+            }
+            Effect::UpgradeAborted(error) => {
+                self.pass_calls();
+                let text = format!("upgrade aborted: {error}");
+                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.push(CodeAction::Abort.into());
+            }
+            effect @ (Effect::Opened(..)
+            | Effect::Replied(..)
+            | Effect::Parked(..)
+            | Effect::Ended(..)) => self.requests.effect(effect, self.me, self.now, self.actions),
+        }
+    }
+
+    /// Passes the calls so far to the worker.
+    fn pass_calls(&mut self) {
+        if self.calls.is_empty() {
+            return;
+        }
+        self.actions.push(Action::Worker(WorkerAction::Apply {
+            index: self.index,
+            time_ms: self.times.time_ms,
+            clock_ms: self.times.clock_ms,
+            version: self.version,
+            calls: std::mem::take(&mut self.calls),
+        }));
+    }
+}

@@ -1,0 +1,104 @@
+//! Which clients and calls a replica refuses at once, without the log.
+
+use concoord_protocol::call::{Call, Refusal};
+use concoord_protocol::classes::ClassKind;
+use concoord_protocol::interface::{Interface, is_callable};
+use concoord_protocol::limits::{
+    ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
+};
+use concoord_protocol::message::{ClientHello, Welcome};
+use concoord_protocol::operation::Operation;
+
+use super::Requests;
+use crate::machine::Machine;
+use crate::replica::base::Base;
+use crate::replica::readiness::{NotReady, text};
+
+impl Requests {
+    /// Answers the hello of a client.
+    pub(crate) fn answer_hello(
+        hello: &ClientHello,
+        base: &Base,
+        not_ready: Option<NotReady>,
+    ) -> Welcome {
+        let Some(view) = base.joined_view().filter(|view| !view.is_provisional()) else {
+            return Welcome::NotYet(text(not_ready));
+        };
+        let versions = base.config().member.versions;
+        let Some(version) = versions.negotiate(hello.versions) else {
+            return Welcome::Refused(format!(
+                "it supports protocol version {versions}, and the client {}: install the same \
+                 release of ConCoord on both sides",
+                hello.versions
+            ));
+        };
+        let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
+        // A session may use other classes, too. So it continues if the first one was removed.
+        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
+            && let Err(refusal) = interface_for_client(wanted, &base.machine)
+        {
+            return Welcome::Refused(refusal.to_string());
+        }
+        let leader = base.serving_leader().and_then(|leader| view.member(leader));
+        Welcome::Client {
+            cluster: view.cluster,
+            version,
+            replica: base.config().member.address.clone(),
+            leader: leader.map(|leader| leader.address.clone()),
+            members: view.voters_with_objects().map(|member| member.address.clone()).collect(),
+            class: base.machine.default_class().into(),
+            session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
+                .unwrap_or(u64::MAX),
+        }
+    }
+}
+
+/// Returns the reason if this call is invalid, whatever the state of the object.
+pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
+    let bytes = call.arguments.len();
+    if bytes > ARGUMENT_BYTES_MAX {
+        return Some(Refusal::TooLarge { bytes: bytes as u64, max: ARGUMENT_BYTES_MAX as u64 });
+    }
+    let names = [Some(&call.object), call.guard.as_ref().map(|guard| &guard.object)];
+    let mut words = names.iter().flatten().flat_map(|name| [&name.class, &name.name]);
+    if words.any(|word| word.len() > NAME_BYTES_MAX) {
+        let words = format!("the name of an object has at most {NAME_BYTES_MAX} bytes");
+        return Some(Refusal::NoSuchObject(words));
+    }
+    if call.received.len() > RECEIVED_MAX {
+        let words = format!("a call acknowledges at most {RECEIVED_MAX} received replies");
+        return Some(Refusal::Malformed(words));
+    }
+    if let Some(operation) = Operation::of(&call.method) {
+        let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
+        let words = "this read must bypass the log, so it can't acknowledge replies";
+        return would_be_logged.then(|| Refusal::Malformed(words.into()));
+    }
+    // This replica may not have applied the latest upgrade. So a call of an unknown class or method
+    // enters the log, unless the class is a built-in one, and the state machine checks it.
+    let class = machine.class(&call.object.class);
+    let may_exist = match class.filter(|class| class.kind == ClassKind::BuiltIn) {
+        Some(class) => class.interface.method(&call.method).is_some(),
+        None => call.method.len() <= METHOD_BYTES_MAX,
+    };
+    (!is_callable(&call.method) || !may_exist).then(|| {
+        let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());
+        Refusal::NoSuchMethod { class: shorten(class), method: shorten(&call.method) }
+    })
+}
+
+/// Returns the interface of a class, or tells the client that there is none. That of a pending
+/// upgrade counts: the leader may have committed it, and answered the operator.
+pub(super) fn interface_for_client<'a>(
+    class: &str,
+    machine: &'a Machine,
+) -> Result<&'a Interface, Refusal> {
+    let pending = machine.pending_upgrade().into_iter();
+    let mut pending = pending.flat_map(|it| it.code.interfaces.iter().chain(&it.changes.embedded));
+    let found = machine.interface_of(class).or_else(|| pending.find(|it| it.class == class));
+    found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
+}
+
+fn shorten(name: &str) -> String {
+    name.chars().take(64).collect()
+}

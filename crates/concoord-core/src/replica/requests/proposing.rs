@@ -1,0 +1,148 @@
+//! Empties the queue of commands: a leader proposes them, and the others forward them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::limits::FORWARDED_BYTES_MAX;
+use concoord_protocol::view::ReplicaId;
+
+use super::Requests;
+use crate::format::entry::{Command, StepId, in_parts, pack};
+use crate::peer::PeerMessage;
+use crate::replica::base::Base;
+
+/// How long a durable leader collects calls while an entry is uncommitted. It is longer than disks
+/// and network of one site take, and short compared to a round trip between continents.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
+
+/// How many of the queued commands a leader may propose.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// As many as the consensus takes.
+    Any,
+    /// Only commands to skip a call: workers wait for them. Calls stay in the queue. There they
+    /// count towards the limits of their clients; in a worker that lags they would fill the memory.
+    Skips,
+}
+
+impl Requests {
+    /// Proposes the queued commands, or forwards them to the leader.
+    pub(crate) fn propose(&mut self, room: Room, base: &mut Base) {
+        if base.is_serving_leader() {
+            self.propose_entries(room, base);
+        } else if let Some(leader) = base.serving_leader() {
+            for commands in in_parts(self.take_to_forward(base.now())) {
+                base.send(leader, PeerMessage::Forward(commands));
+            }
+        } else {
+            // All open requests stay in `pending`, and are submitted again when there is a leader.
+            self.queue.clear();
+            self.leader = None;
+        }
+    }
+
+    /// Proposes the queue as few entries.
+    fn propose_entries(&mut self, room: Room, base: &mut Base) {
+        // Propose nothing while a change of the members is pending. Otherwise an entry after the
+        // removal of a third voter could be committed with the vote of that one. If the leader then
+        // dies, the other remaining voter continues alone, without that entry.
+        if base.consensus.is_changing() {
+            return;
+        }
+        self.drop_outdated_expirations(base);
+        // While the disks write, collect calls for one larger entry. Many small entries would each
+        // cost a write on every disk.
+        if base.config().member.durable
+            && base.consensus.uncommitted() > 0
+            && room == Room::Any
+            && base.now() < self.proposed_at + BATCH_DELAY_MAX
+            && !self.queue.fills_entry()
+        {
+            return;
+        }
+        let times = base.entry_times();
+        // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
+        if room == Room::Any {
+            let timer = base.machine.due();
+            let applied_ms = base.machine.state().clock_ms;
+            if base.clock.must_wake(timer, applied_ms, times.clock_ms) {
+                self.queue.push(Command::Wake);
+            }
+            self.drop_abandoned();
+        }
+        let most = match room {
+            Room::Any => self.queue.len(),
+            // `enqueue_skip` puts them at the front.
+            Room::Skips => {
+                let commands = self.queue.iter();
+                commands.take_while(|command| matches!(command, Command::Skip(..))).count()
+            }
+        };
+        let mut proposed = 0;
+        for (entry, commands) in pack(times, self.queue.iter().take(most)) {
+            // The consensus refuses entries while too many are uncommitted. The rest stays in the
+            // queue.
+            if !base.consensus.propose(entry) {
+                break;
+            }
+            proposed += commands;
+        }
+        if proposed > 0 {
+            self.proposed_at = base.now();
+        }
+        let index = base.consensus.last_index();
+        let Self { queue, activity, .. } = self;
+        queue.take(proposed, |command| {
+            if let Command::Expire(session) = *command {
+                activity.expire(session, index);
+            }
+        });
+    }
+
+    /// Takes the commands that may be forwarded now from the queue. They keep their order, so the
+    /// calls of a client are committed in order unless a message is lost.
+    fn take_to_forward(&mut self, now: Duration) -> Vec<Command> {
+        self.drop_abandoned();
+        let mut commands = 0;
+        for command in self.queue.iter() {
+            if self.pending.sent_bytes() >= FORWARDED_BYTES_MAX {
+                break;
+            }
+            self.pending.forward(command, now);
+            commands += 1;
+        }
+        let mut taken = Vec::with_capacity(commands);
+        self.queue.take(commands, |command| taken.push(Arc::unwrap_or_clone(command)));
+        taken
+    }
+
+    /// Queues a command of this replica.
+    pub(crate) fn enqueue(&mut self, command: Command) {
+        self.queue.push(command);
+    }
+
+    /// Queues the command that makes all replicas skip a call, before all others: they may wait for
+    /// it.
+    pub(crate) fn enqueue_skip(&mut self, step: StepId) {
+        let skip = Command::Skip(step);
+        if !self.queue.iter().any(|command| *command == skip) {
+            self.queue.push_first(skip);
+        }
+    }
+
+    /// Queues commands that another replica has forwarded.
+    pub(crate) fn handle_forwarded(
+        &mut self,
+        from: ReplicaId,
+        commands: Vec<Command>,
+        now: Duration,
+    ) {
+        for command in commands {
+            if let Command::Call(call) = &command {
+                // The client was active at that replica.
+                self.activity.renew(call.session, now);
+            }
+            self.queue.push_forwarded(from, command);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! How a replica gets its first state, unless it joins: from its disk, or by creating a cluster.
+
+use concoord_protocol::view::{Cause, Member};
+
+use super::Replica;
+use crate::error::FatalError;
+use crate::format::durable::{Recovered, Snapshot};
+use crate::machine::Hosting;
+use crate::raft::{Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
+use crate::replica::base::Phase;
+use crate::replica::events::{Action, Config};
+
+impl Replica {
+    /// Creates a durable replica after a restart, from the data that it has persisted.
+    ///
+    /// # Errors
+    /// If the data is not valid.
+    pub fn recover(
+        config: Config,
+        hosting: Hosting,
+        recovered: Recovered,
+    ) -> Result<Self, FatalError> {
+        let mut this = Self::new(config, hosting);
+        this.snapshots.recovered(&recovered.records, recovered.snapshot.size());
+        let (recovery, snapshot) = Recovery::new(recovered)?;
+        this.restore(&snapshot)?;
+        // Apply the log up to the commit index that was persisted.
+        for step in recovery.replayed() {
+            match step {
+                Replayed::Committed(committed) => this.apply(committed)?,
+                Replayed::Solo(view) => {
+                    if view.recovery_epoch > this.base.view().recovery_epoch {
+                        this.base.machine.replace_view(view);
+                        this.snapshots.set_fallback(None, &mut this.base);
+                    }
+                }
+            }
+        }
+        let base = &mut this.base;
+        let view = &base.machine.state().view;
+        if view.voters().next().is_none() {
+            return Err(FatalError::NoVoter);
+        }
+        let seed = Random(base.config().seed).next();
+        base.consensus = Consensus::recover(recovery, view, base.id(), base.timing(), seed);
+        if base.is_witness() {
+            base.consensus.become_witness();
+        }
+        this.snapshots.keep_log(base);
+        // Clients and peers of the time before the restart don't need these actions any more.
+        base.actions.retain(|action| matches!(action, Action::Worker(_)));
+        this.snapshots.discard();
+        base.set_phase(Phase::Joined);
+        this.membership.restarted(base);
+        this.view_changed();
+        this.rejoin_if_skipped_call_ran();
+        Ok(this)
+    }
+
+    /// Starts a cluster whose only member is this replica. That of a founder is provisional.
+    pub(super) fn bootstrap(&mut self) {
+        if self.base.is_witness() {
+            self.base.stop(Err(FatalError::WitnessWithoutCluster));
+            return;
+        }
+        // Index and term after which the log starts.
+        let mut start = (GENESIS, GENESIS);
+        let mut object = None;
+        // Start from a backup: keep its objects and sessions, but not its members.
+        if let Some(backup) = self.base.take_backup() {
+            let own = self.base.view().clone();
+            if let Err(error) = self.restore(&backup) {
+                self.base.stop(Err(error.into()));
+                return;
+            }
+            self.base.machine.continue_backup(own, self.base.clock.wall_ms());
+            start = (backup.index, backup.term);
+            object = backup.object;
+        }
+        let base = &mut self.base;
+        let founders = Some(base.config().founders.clone()).filter(|it| !it.is_empty());
+        let founders = founders.map(|founders| (founders, self.membership.founding_version(base)));
+        base.machine.found(base.config().session_secret, base.fork(Cause::Started, 0), founders);
+        let Member { id, durable, .. } = base.config().member;
+        let seed = Random(base.config().seed).next();
+        base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
+        // No entry contains this state, so replicas that join need it as a snapshot.
+        let state = base.machine.capture().encode();
+        let first = Snapshot { index: start.0, term: start.1, state, object };
+        let position = SnapshotPosition::of(&first, base.view());
+        self.snapshots.set_fallback(Some((position, first.clone())), base);
+        if let Some(persist) = base.consensus.persist_initial_snapshot(first) {
+            self.persist(persist);
+        }
+        self.base.set_phase(Phase::Joined);
+        if !self.base.view().is_provisional() {
+            self.base.actions.push(Action::NewCluster(self.base.view().cluster));
+        }
+        self.view_changed();
+    }
+}

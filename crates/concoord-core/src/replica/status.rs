@@ -1,0 +1,167 @@
+//! What the server asks a replica: its status, and what it needs for access rights and metrics.
+
+use std::sync::Arc;
+
+use concoord_protocol::call::{Access, Call};
+use concoord_protocol::code::Code;
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::interface::Interface;
+use concoord_protocol::message::Status;
+
+use super::Replica;
+use crate::replica::base::Base;
+use crate::replica::readiness::{NotReady, text};
+
+impl Replica {
+    /// Whether the replica is a member that has contact with a leader.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.base.has_serving_leader()
+    }
+
+    /// Returns the term, if this replica knows its leader.
+    #[must_use]
+    pub fn leader_term(&self) -> Option<u64> {
+        self.base.consensus.leader().map(|_| self.term())
+    }
+
+    /// Returns the latest known term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.base.consensus.term()
+    }
+
+    /// Whether this replica is the leader of its term.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        self.base.consensus.is_leader()
+    }
+
+    /// Returns the index of the last applied entry.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.base.consensus.applied_index()
+    }
+
+    /// Returns the code of the hosted classes after the last applied entry.
+    #[must_use]
+    pub fn code(&self) -> &Arc<Code> {
+        self.base.machine.code()
+    }
+
+    /// Returns the kind of access that a call needs.
+    #[must_use]
+    pub fn access(&self, call: &Call) -> Access {
+        self.base.machine.access(call)
+    }
+
+    /// Returns when the tokens with this client name were last revoked, in milliseconds since 1970.
+    #[must_use]
+    pub fn revoked_at(&self, client_name: &str) -> Option<u64> {
+        self.base.machine.state().revocations.get(client_name).copied()
+    }
+
+    /// Returns the cluster's [`Config::session_secret`]; `None` if this replica does not have the
+    /// state of the cluster: it is joining, or it is a witness.
+    #[must_use]
+    pub fn session_secret(&self) -> Option<[u8; 32]> {
+        Some(self.base.machine.state().session_secret).filter(|secret| *secret != [0; 32])
+    }
+
+    /// Returns the status. The server fills in `connections`.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        // A witness has no state to compare.
+        let digest = if self.base.is_witness() { 0 } else { self.base.machine.digest() };
+        let mut status = Status { digest, ..self.status_without_digest() };
+        if let Some(reason) = self.snapshot_failure().filter(|_| status.ready) {
+            status.reason = format!("the state can't be saved: {reason}");
+        }
+        status
+    }
+
+    /// Returns the status without the digest of the objects, and without the warning of a replica
+    /// that is ready. It is fast however large the objects are.
+    #[must_use]
+    pub fn status_without_digest(&self) -> Status {
+        let reason = self.not_ready();
+        let Base { consensus, machine, clock, .. } = &self.base;
+        Status {
+            replica: self.base.config().member.clone(),
+            class: machine.default_class().into(),
+            view: self.base.joined_view().cloned(),
+            leader: consensus.leader(),
+            term: consensus.term(),
+            committed: consensus.commit_index(),
+            applied: machine.steps().finished(consensus.applied_index()),
+            digest: 0,
+            verified_index: self.health.verified_index(),
+            divergence: text(self.health.divergence()),
+            sessions: machine.state().sessions.len() as u64,
+            connections: 0,
+            calls: machine.state().calls,
+            calls_per_second: self.health.calls_per_second(),
+            ready: reason.is_none(),
+            reason: text(reason),
+            uptime_ms: clock.uptime_ms(),
+            dns_status: String::new(),
+            latencies: Vec::new(),
+        }
+    }
+
+    /// Returns why the hosted objects could not be saved, if the last attempt has failed.
+    #[must_use]
+    pub fn snapshot_failure(&self) -> Option<&ExternalError> {
+        self.snapshots.failure()
+    }
+
+    /// Returns the last step up to which the worker has run all steps.
+    #[must_use]
+    pub fn last_run_step(&self) -> u64 {
+        self.base.machine.last_run()
+    }
+
+    /// Returns the step of an unfinished call in the worker. Unlike the call's number, the step is
+    /// the same after a restart.
+    #[must_use]
+    pub fn step_of(&self, number: u64) -> Option<u64> {
+        self.base.machine.steps().step_of(number)
+    }
+
+    /// Returns the index of the last entry in the log.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        self.base.consensus.last_index()
+    }
+
+    /// Returns the name and the length of each queue, for metrics.
+    #[must_use]
+    pub fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+        let Base { consensus, machine, .. } = &self.base;
+        let (proposals, parked) = self.requests.queued_and_parked();
+        [
+            ("proposals", proposals as u64),
+            ("uncommitted", consensus.last_index().saturating_sub(consensus.commit_index())),
+            ("unapplied", consensus.commit_index().saturating_sub(consensus.applied_index())),
+            ("worker", machine.steps().count() as u64),
+            ("parked", parked as u64),
+        ]
+    }
+
+    /// Returns the present name of a class, then its former ones. The empty name is the default
+    /// class.
+    pub fn names_of<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
+        self.base.machine.catalog().names(class)
+    }
+
+    /// Returns the interface of a class. The empty name is the class of the default object.
+    #[must_use]
+    pub fn interface_of(&self, class: &str) -> Option<&Interface> {
+        self.base.machine.interface_of(class)
+    }
+
+    /// Returns the reason why calls would not be answered now; `None` if they would.
+    pub(super) fn not_ready(&self) -> Option<NotReady> {
+        self.health.not_ready(&self.base)
+    }
+}
