@@ -32,6 +32,7 @@ mod events;
 mod health;
 mod member_events;
 mod membership;
+mod peers;
 mod phases;
 mod readiness;
 mod requests;

@@ -74,18 +74,14 @@
 
 mod admin;
 mod changes;
-mod contacts;
-mod founding;
 mod notices;
 mod persisted_views;
-mod welcome;
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::call::ConnectionId;
-use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::message::{
     AdminRequest, AdminResponse, Answer, MemberSelector, PeerHello, Purpose, Welcome,
 };
@@ -95,23 +91,20 @@ use tracing::Level;
 
 use self::admin::{AdminRequests, OpenRequest, RequestProgress};
 use self::changes::Changes;
-use self::contacts::{Contacts, PeerProblem};
-use self::founding::Founding;
 use self::notices::Notices;
 use self::persisted_views::PersistedViews;
-use self::welcome::HelloFacts;
 use crate::error::FatalError;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Base, Phase};
 use crate::replica::events::{Action, Contact, StopReason};
+use crate::replica::peers::contacts::{Contacts, PeerProblem};
+use crate::replica::peers::founding::{self, Founding};
+use crate::replica::peers::welcome::{self, HelloFacts};
 use crate::replica::readiness::NotReady;
 use crate::replica::witness;
 
 /// Ticks between two requests to join or to leave.
 const REQUEST_TICKS: u64 = 10;
-
-/// Maximum addresses to join through. Beyond it, the oldest ones are dropped.
-const FOUND_MAX: usize = 2 * MEMBERS_MAX;
 
 #[derive(Default)]
 pub(crate) struct Membership {

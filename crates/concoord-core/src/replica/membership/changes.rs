@@ -8,9 +8,9 @@ use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
 use concoord_protocol::message::{AdminRequest, MemberSelector};
 use concoord_protocol::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
 
-use super::founding;
 use crate::peer::HealthProblem;
 use crate::replica::base::Base;
+use crate::replica::peers::founding;
 use crate::replica::readiness::list;
 
 /// How fast a learner must catch up with the log to be promoted.

@@ -13,16 +13,18 @@ use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::message::Purpose;
 use concoord_protocol::view::{Member, ReplicaId, View, ViewId};
 
-use super::FOUND_MAX;
 use crate::replica::base::{Base, Phase};
 use crate::replica::events::Contact;
+
+/// Maximum addresses to join through. Beyond it, the oldest ones are dropped.
+const FOUND_MAX: usize = 2 * MEMBERS_MAX;
 
 /// How often the same problem is logged. The connection is tried again all the time: another replica
 /// may use the address now.
 const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct Contacts {
+pub(crate) struct Contacts {
     /// The addresses to join through: those of `-b`, and those that its names were resolved to.
     bootstrap: Vec<Address>,
     /// Replicas outside of the view that must receive messages: those that a joining replica asks,
@@ -41,7 +43,7 @@ pub(super) struct Contacts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PeerProblem {
+pub(crate) enum PeerProblem {
     /// This replica refuses the peer.
     Refused,
     /// The peer refuses this replica.
@@ -51,12 +53,12 @@ pub(super) enum PeerProblem {
 }
 
 impl Contacts {
-    pub(super) fn new(bootstrap: Vec<Address>) -> Self {
+    pub(crate) fn new(bootstrap: Vec<Address>) -> Self {
         Self { bootstrap, ..Self::default() }
     }
 
     /// Adds addresses to join through.
-    pub(super) fn add_bootstrap(&mut self, addresses: impl Iterator<Item = Address>) {
+    pub(crate) fn add_bootstrap(&mut self, addresses: impl Iterator<Item = Address>) {
         // Move known addresses to the end, where they count as the latest ones.
         for address in addresses {
             self.bootstrap.retain(|before| *before != address);
@@ -65,75 +67,75 @@ impl Contacts {
         self.bootstrap.drain(..self.bootstrap.len().saturating_sub(FOUND_MAX));
     }
 
-    pub(super) fn is_bootstrap(&self, address: &Address) -> bool {
+    pub(crate) fn is_bootstrap(&self, address: &Address) -> bool {
         self.bootstrap.contains(address)
     }
 
     /// Adds a replica outside of the view. Returns whether it is new or has changed.
-    pub(super) fn add_outsider(&mut self, member: Member) -> bool {
+    pub(crate) fn add_outsider(&mut self, member: Member) -> bool {
         self.outsiders.insert(member.id, member.clone()) != Some(member)
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.outsiders.len() < MEMBERS_MAX
     }
 
-    pub(super) fn outsiders(&self) -> impl Iterator<Item = ReplicaId> {
+    pub(crate) fn outsiders(&self) -> impl Iterator<Item = ReplicaId> {
         self.outsiders.keys().copied()
     }
 
-    pub(super) fn is_outsider(&self, id: ReplicaId) -> bool {
+    pub(crate) fn is_outsider(&self, id: ReplicaId) -> bool {
         self.outsiders.contains_key(&id)
     }
 
-    pub(super) fn remove_outsider(&mut self, id: ReplicaId) {
+    pub(crate) fn remove_outsider(&mut self, id: ReplicaId) {
         self.outsiders.remove(&id);
     }
 
-    pub(super) fn clear_outsiders(&mut self) {
+    pub(crate) fn clear_outsiders(&mut self) {
         self.outsiders.clear();
     }
 
     /// The view has changed.
-    pub(super) fn drop_members(&mut self, view: &View) {
+    pub(crate) fn drop_members(&mut self, view: &View) {
         self.outsiders.retain(|id, _| view.member(*id).is_none());
     }
 
     /// Remembers a peer whose stream was accepted unchecked.
-    pub(super) fn add_unchecked(&mut self, id: ReplicaId, view: ViewId) {
+    pub(crate) fn add_unchecked(&mut self, id: ReplicaId, view: ViewId) {
         if self.unchecked.len() < MEMBERS_MAX {
             self.unchecked.insert(id, view);
         }
     }
 
-    pub(super) fn take_unchecked(&mut self) -> BTreeMap<ReplicaId, ViewId> {
+    pub(crate) fn take_unchecked(&mut self) -> BTreeMap<ReplicaId, ViewId> {
         std::mem::take(&mut self.unchecked)
     }
 
-    pub(super) const fn cluster(&self) -> Option<&ViewId> {
+    pub(crate) const fn cluster(&self) -> Option<&ViewId> {
         self.cluster.as_ref()
     }
 
-    pub(super) const fn set_joined_view(&mut self, view: ViewId) {
+    pub(crate) const fn set_joined_view(&mut self, view: ViewId) {
         self.cluster = Some(view);
     }
 
-    pub(super) fn greet(&mut self, addresses: impl IntoIterator<Item = Address>) {
+    pub(crate) fn greet(&mut self, addresses: impl IntoIterator<Item = Address>) {
         self.to_greet.extend(addresses);
     }
 
     /// Replaces the discovered addresses: earlier ones may be outdated.
-    pub(super) fn discover(&mut self, addresses: impl Iterator<Item = Address>) {
+    pub(crate) fn discover(&mut self, addresses: impl Iterator<Item = Address>) {
         self.discovered = addresses.take(FOUND_MAX).collect();
     }
 
     /// A replica at that address has answered. Returns whether it was to be greeted once.
-    pub(super) fn greeted(&mut self, address: &Address) -> bool {
+    pub(crate) fn greeted(&mut self, address: &Address) -> bool {
         self.to_greet.remove(address) | self.discovered.remove(address)
     }
 
     /// Whether a problem with a peer must be logged now.
-    pub(super) fn logs_problem(
+    pub(crate) fn logs_problem(
         &mut self,
         peer: &Address,
         problem: PeerProblem,
@@ -153,7 +155,7 @@ impl Contacts {
 
     /// Returns the addresses that the server must keep a connection to. They include addresses
     /// `to_greet`, and streams to some replicas that are not members.
-    pub(super) fn list<'a>(
+    pub(crate) fn list<'a>(
         &self,
         to_greet: impl Iterator<Item = Address>,
         non_members: impl Iterator<Item = &'a Member>,

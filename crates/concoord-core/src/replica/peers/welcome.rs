@@ -25,17 +25,17 @@ use crate::replica::base::{Base, Phase};
 use crate::replica::readiness::{NotReady, text};
 
 /// What [`check_hello`] must know besides the view.
-pub(super) struct HelloFacts<'a> {
+pub(crate) struct HelloFacts<'a> {
     /// The cluster that this replica is joining, once a peer has named it.
-    pub(super) joins: Option<&'a ViewId>,
+    pub(crate) joins: Option<&'a ViewId>,
     /// The sender was removed. It must not learn of that before the removal is persisted.
-    pub(super) is_removal_unpersisted: bool,
+    pub(crate) is_removal_unpersisted: bool,
     /// Why this replica answers no calls.
-    pub(super) not_ready: Option<NotReady>,
+    pub(crate) not_ready: Option<NotReady>,
 }
 
 /// Returns the hello for a connection of that purpose.
-pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
+pub(crate) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
     PeerHello {
         member: base.config().member.clone(),
         view_id: base.joined_view().map(View::id),
@@ -47,7 +47,7 @@ pub(super) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
 }
 
 /// Decides whether to accept a peer.
-pub(super) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
+pub(crate) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
     let me = &base.config().member;
     if let Some(refusal) = refuse_other_classes(hello, base) {
         return refusal;
@@ -219,14 +219,14 @@ fn refuse_other_classes(hello: &PeerHello, base: &Base) -> Option<Welcome> {
 }
 
 /// Returns the cluster that this replica is joining, if the peer does not belong to it.
-pub(super) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
+pub(crate) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
     let joins = joins?;
     (joins.cluster != theirs.cluster || joins.is_fork_of(theirs)).then_some(joins.cluster)
 }
 
 /// Whether a replica with that view no longer belongs to the cluster: it was removed, or has an
 /// earlier recovery epoch.
-pub(super) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
+pub(crate) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
     at.recovery_epoch < view.recovery_epoch
         || !at.is_ahead_of(&view.id()) && view.member(id).is_none()
 }
@@ -241,7 +241,7 @@ fn is_untouched(base: &Base) -> bool {
 
 /// Whether this replica follows the greeting of a cluster, since it has just been started or was
 /// never used.
-pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
+pub(crate) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
     let is_fresh = match base.phase() {
         // A replica that restores a backup starts a new cluster.
         Phase::AwaitingGreeting { .. } => base.config().restore.is_none(),
@@ -255,7 +255,7 @@ pub(super) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
 }
 
 /// Returns the log level for a refused peer. A fork of the same cluster is an error.
-pub(super) fn refusal_level(theirs: Option<ViewId>, base: &Base) -> Level {
+pub(crate) fn refusal_level(theirs: Option<ViewId>, base: &Base) -> Level {
     let ours = base.joined_view().map(View::id);
     if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.is_fork_of(&theirs)) {
         Level::ERROR

@@ -66,7 +66,7 @@ const FIRST_REMINDER_TICK: u64 = 50;
 
 /// The state of a founder that has not joined a cluster.
 #[derive(Default)]
-pub(super) struct Founding {
+pub(crate) struct Founding {
     /// The last answer of each other founder, with its time.
     answers: BTreeMap<Address, (FounderAnswer, Duration)>,
     /// The highest version that each other founder has announced in its hello.
@@ -91,7 +91,7 @@ enum FounderAnswer {
 
 impl Founding {
     /// Records the answer from that address.
-    pub(super) fn record(&mut self, from: &Address, welcome: &Welcome, base: &Base) {
+    pub(crate) fn record(&mut self, from: &Address, welcome: &Welcome, base: &Base) {
         let own_list = &base.config().founders;
         let answer = match welcome {
             Welcome::Empty { address, founders } if address == from && founders == own_list => {
@@ -112,14 +112,14 @@ impl Founding {
     }
 
     /// Records the versions of a replica that has sent a hello.
-    pub(super) fn record_versions(&mut self, member: &Member, base: &Base) {
+    pub(crate) fn record_versions(&mut self, member: &Member, base: &Base) {
         if base.config().founders.contains(&member.address) {
             self.versions.insert(member.address.clone(), member.versions.max);
         }
     }
 
     /// Returns the highest version that all founders support; `None` until all have announced one.
-    pub(super) fn common_version(&self, base: &Base) -> Option<Version> {
+    pub(crate) fn common_version(&self, base: &Base) -> Option<Version> {
         let me = &base.config().member;
         let mut others = base.config().founders.iter().filter(|founder| **founder != me.address);
         others
@@ -138,7 +138,7 @@ impl Founding {
     }
 
     /// Whether this empty founder must create a provisional cluster now.
-    pub(super) fn must_create(&self, base: &Base) -> bool {
+    pub(crate) fn must_create(&self, base: &Base) -> bool {
         let founders = &base.config().founders;
         let mut empty = Vec::new();
         for founder in founders {
@@ -156,7 +156,7 @@ impl Founding {
     }
 
     /// Performs the periodic work of a founder. `joins` is the cluster that it has found.
-    pub(super) fn tick(&mut self, joins: Option<&ViewId>, base: &mut Base) {
+    pub(crate) fn tick(&mut self, joins: Option<&ViewId>, base: &mut Base) {
         self.ticks += 1;
         if joins.is_some_and(|view| view.creator.is_some()) {
             self.joining_for += base.config().tick;
@@ -206,12 +206,12 @@ impl Founding {
 }
 
 /// Whether this joining replica is a founder that knows of no cluster.
-pub(super) const fn is_empty_founder(joins: Option<&ViewId>, base: &Base) -> bool {
+pub(crate) const fn is_empty_founder(joins: Option<&ViewId>, base: &Base) -> bool {
     joins.is_none() && base.config().bootstrap.is_empty() && !base.config().founders.is_empty()
 }
 
 /// Whether the creator may establish its cluster: a majority of the founders has stored its state.
-pub(super) fn has_majority(base: &Base) -> bool {
+pub(crate) fn has_majority(base: &Base) -> bool {
     let View { founders, members, .. } = base.view();
     let joined = founders.iter().filter(|founder| {
         members.iter().any(|(member, _)| {
@@ -223,7 +223,7 @@ pub(super) fn has_majority(base: &Base) -> bool {
 }
 
 /// Whether a hello makes this replica abandon its provisional cluster.
-pub(super) fn must_abandon(hello: &PeerHello, base: &Base) -> bool {
+pub(crate) fn must_abandon(hello: &PeerHello, base: &Base) -> bool {
     let Some(creator) = base.joined_view().and_then(View::creator) else { return false };
     // The log contains a promotion, so the cluster may be established.
     if base.consensus.may_lack_committed_entries() {
