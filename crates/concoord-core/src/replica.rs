@@ -13,18 +13,28 @@
 //! # Components
 //!
 //! ```text
-//! Requests  Membership  Snapshots  Health  Upgrades   decide what follows from events
-//!     └──────────┴────────┬─┴─────────┴────────┘
-//!                       Base                          configuration, clock, contact with members
-//!               ┌────────┴────────┐
-//!           Consensus          Machine                the log, and the state that it determines
+//! Requests  Peers  Membership  Snapshots  Health  Upgrades   decide what follows from events
+//!     └───────┴────────┴─────┬─────┴────────┴────────┘
+//!                          Base                             configuration, clock, liveness of members
+//!                  ┌─────────┴─────────┐
+//!              Consensus            Machine                 the log, and the state that it determines
 //! ```
 //!
 //! Each component owns its state, and documents its protocol: `requests` how a call passes through
-//! the replicas, `membership` the changes of the members, `snapshots` the snapshots, `health` what
-//! happens to a replica that can't keep up, `upgrades` how the code changes. Components don't see
-//! each other. This module passes the events to them. If one returns a result that concerns
-//! another, this module passes it on.
+//! the replicas, `peers` whom a replica connects to, `membership` the changes of the members,
+//! `snapshots` the snapshots, `health` what happens to a replica that can't keep up, `upgrades` how
+//! the code changes.
+//!
+//! Components don't see each other, and borrow only parts of the base. The replica passes the events
+//! to them, and acts on what they return. This file does so for calls and for the turn. The others
+//! are
+//!
+//! - `start`: a replica recovers from its disk, or creates a cluster;
+//! - `phases`: it joins, leaves and stops;
+//! - `member_events`: handshakes, requests of operators, and new views;
+//! - `solo`: it continues alone;
+//! - `entries`: it applies the log;
+//! - `status`: what the server asks.
 
 mod base;
 mod entries;
@@ -32,6 +42,7 @@ mod events;
 mod health;
 mod member_events;
 mod membership;
+mod peer_problems;
 mod peers;
 mod phases;
 mod readiness;
@@ -51,12 +62,13 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, ClientHello, Request, StepProgress, Welcome};
 use concoord_protocol::view::ReplicaId;
 
-use self::base::{Base, Phase};
+use self::base::{Actions, Base, Phase};
 pub use self::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
-use self::health::{Health, Remedy};
+use self::health::{Health, RecoveryAction};
 use self::membership::Membership;
+use self::peers::Peers;
 use self::requests::Requests;
-use self::requests::Room;
+use self::requests::Capacity;
 use self::snapshots::Snapshots;
 use self::upgrades::Upgrades;
 use crate::error::FatalError;
@@ -67,14 +79,23 @@ use crate::peer::PeerMessage;
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
 const CHECK_TICKS: u64 = 20;
 
+/// Ticks after which a request to leave, or one of an operator, is repeated.
+const REQUEST_TICKS: u64 = 10;
+
 /// A replica. The server performs its I/O and passes it the time.
 pub struct Replica {
     base: Base,
+    actions: Actions,
     requests: Requests,
+    peers: Peers,
     membership: Membership,
     snapshots: Snapshots,
     health: Health,
     upgrades: Upgrades,
+    /// The last entry that the state contains.
+    applied_index: u64,
+    /// Whether this turn may change the contacts. Listing them takes too long to do it for each call.
+    compares_contacts: bool,
 }
 
 /// Creating a replica.
@@ -84,11 +105,15 @@ impl Replica {
     pub fn new(config: Config, hosting: Hosting) -> Self {
         Self {
             requests: Requests::default(),
-            membership: Membership::new([&config.bootstrap[..], &config.founders].concat()),
+            membership: Membership::default(),
+            peers: Peers::new([&config.bootstrap[..], &config.founders].concat()),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
             upgrades: Upgrades::default(),
             base: Base::new(config, hosting),
+            actions: Actions::default(),
+            applied_index: 0,
+            compares_contacts: true,
         }
     }
 
@@ -108,60 +133,60 @@ impl Replica {
         if self.base.phase() == Phase::Stopped {
             return;
         }
+        self.compares_contacts |= self.may_change_contacts(&event);
+        let Self { base, actions, requests, membership, snapshots, health, .. } = self;
         match event {
             Event::Tick => self.tick(),
-            Event::ClockAdvanced(time) => self.base.clock.advance_log_time(time),
-            Event::Connected(connection, origin) => self.requests.connected(connection, origin),
+            Event::ClockAdvanced(time) => base.clock.advance_log_time(time),
+            Event::Connected(connection, origin) => requests.connected(connection, origin),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
-                self.requests.disconnected(connection);
-                self.membership.disconnected(connection);
-                self.snapshots.disconnected(connection);
+                requests.disconnected(connection);
+                membership.close_request(connection);
+                snapshots.disconnected(connection);
             }
-            Event::Receiving(connection) => self.requests.renew_sessions(connection, &self.base),
-            Event::Drained(connection) => self.requests.drained(connection, &mut self.base),
+            Event::Receiving(connection) => requests.renew_sessions(connection, base.facts()),
+            Event::Drained(connection) => requests.drained(connection, &base.machine, actions),
             Event::Message(from, message) => self.handle_message(from, message),
             Event::PeerReached(id) => self.peer_reached(id),
             Event::PeerLost(id) => {
-                self.base.liveness.stream_lost(id);
+                base.liveness.stream_lost(id);
                 self.peer_lost(id);
             }
             Event::PeerDead(id, process) => {
-                if self.base.liveness.end_process(id, &process) {
+                if base.liveness.end_process(id, &process) {
                     self.handle_death(id);
                 }
             }
             Event::Unreached(address, refused) => {
-                self.membership.connection_failed(&address, refused, &mut self.base);
-                for id in self.base.connection_failed(&address, refused) {
+                membership.connection_failed(&address, refused, base.now(), actions);
+                for id in base.connection_failed(&address, refused, actions) {
                     self.handle_death(id);
                 }
             }
-            Event::SnapshotSent(id, arrived) => self.base.consensus.snapshot_sent(id, arrived),
+            Event::SnapshotSent(id, arrived) => base.consensus.snapshot_sent(id, arrived),
             Event::Welcomed(address, welcome) => self.handle_welcome(&address, &welcome),
-            Event::Found(addresses) => {
-                self.membership.handle_found_addresses(addresses, &mut self.base);
-            }
+            Event::Found(addresses) => self.peers.handle_found_addresses(addresses, base.facts()),
             Event::Done(done, due) => self.handle_progress(done, due),
-            Event::WorkerAvailable(result) => {
-                self.health.set_missing_worker(result.err(), self.base.now());
-            }
+            Event::WorkerAvailable(result) => health.set_missing_worker(result.err(), base.now()),
             Event::CallCrashed(number) => {
-                let remedy = self.health.handle_worker_crash(number, &mut self.base);
-                self.apply_remedy(remedy);
+                let recovery = health.handle_worker_crash(number, base.facts(), actions);
+                self.perform(recovery);
             }
             Event::Snapshot(number, result) => {
-                self.snapshots.handle_worker_snapshot(number, result, &mut self.base);
+                snapshots.handle_worker_snapshot(number, result, &mut base.capturing(actions));
             }
-            Event::SetsFound(number) => self.snapshots.handle_sets_found(number, &mut self.base),
+            Event::SetsFound(number) => {
+                snapshots.handle_sets_found(number, &mut base.capturing(actions))
+            }
             Event::Restored(result) => self.handle_restored(result),
             Event::Prepared(id, result) => self.handle_prepared(self.base.id(), id, result),
             Event::MigrationFailedAfterCommit(reason) => {
-                self.health.handle_failed_migration(reason, self.base.now());
+                health.handle_failed_migration(reason, base.now());
             }
             Event::Persisted(number) => self.handle_persisted(number),
             Event::Saved(index, result) => {
-                self.snapshots.handle_saved(index, result, &mut self.base);
+                snapshots.handle_saved(index, result, &mut base.capturing(actions))
             }
             Event::Leave => self.leave(),
         }
@@ -170,14 +195,14 @@ impl Replica {
     /// Answers the hello of a client.
     #[must_use]
     pub fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
-        Requests::answer_hello(hello, &self.base, self.not_ready())
+        Requests::answer_hello(hello, self.base.facts(), self.not_ready())
     }
 
     fn handle_request(&mut self, connection: ConnectionId, request: Request) {
         match request {
             Request::Status => {
                 let status = Box::new(self.status());
-                self.base.answer(connection, Answer::Status(status));
+                self.actions.answer(connection, Answer::Status(status));
             }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
             request if self.base.is_witness() || self.health.has_diverged() => {
@@ -187,10 +212,12 @@ impl Replica {
                 Some(reason) => {
                     // No read index can be confirmed now. The client is active nevertheless, so its
                     // session must not expire.
-                    self.requests.renew_session(session, connection, &self.base);
-                    self.base.answer(connection, Answer::Waiting(reason.to_string()));
+                    self.requests.renew_session(session, connection, self.base.facts());
+                    self.actions.answer(connection, Answer::Waiting(reason.to_string()));
                 }
-                None => self.requests.handle(connection, request, &mut self.base),
+                None => {
+                    self.requests.handle(connection, request, self.base.facts(), &mut self.actions)
+                }
             },
             Request::Open
             | Request::Call(_)
@@ -199,7 +226,9 @@ impl Replica {
             | Request::Cancel(_)
             | Request::Interface(_)
             | Request::Keys(_)
-            | Request::Backup => self.requests.handle(connection, request, &mut self.base),
+            | Request::Backup => {
+                self.requests.handle(connection, request, self.base.facts(), &mut self.actions)
+            }
         }
     }
 
@@ -211,15 +240,15 @@ impl Replica {
             "this replica's objects have diverged from the cluster; connect to another replica"
         };
         if *request == Request::Backup {
-            self.base.answer(connection, Answer::NoBackup(reason.into()));
+            self.actions.answer(connection, Answer::NoBackup(reason.into()));
         } else {
-            self.base.actions.push(Action::Disconnect(connection));
+            self.actions.push(Action::Disconnect(connection));
         }
     }
 
     /// Processes a message of a peer.
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, requests, membership, health, upgrades, .. } = self;
+        let Self { base, actions, requests, peers, membership, health, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -229,13 +258,14 @@ impl Replica {
             PeerMessage::Consensus(envelope) => {
                 let is_valid = envelope.from() == from && envelope.to() == base.id();
                 // The peer repeats a request for a read index that gets no answer.
-                let is_ignored = envelope.asks_to_read() && requests.has_contested_expiration(base)
-                    || upgrades.would_misread(&envelope, base);
+                let is_ignored = envelope.asks_to_read()
+                    && requests.has_contested_expiration(&base.consensus)
+                    || peers.code().would_misread(&envelope, base.facts());
                 if is_valid
                     && !is_ignored
                     && !matches!(base.phase(), Phase::AwaitingGreeting { .. })
                 {
-                    let is_full = health.is_worker_full(base);
+                    let is_full = health.is_worker_full(base.facts());
                     base.consensus.receive(envelope, is_full);
                 }
             }
@@ -257,40 +287,48 @@ impl Replica {
                 requests.handle_forwarded(from, commands, now);
             }
             PeerMessage::ActiveSessions(sessions) => requests.handle_active_sessions(sessions, now),
-            PeerMessage::Join(member) => membership.handle_join_request(member, base),
-            PeerMessage::Leave => membership.handle_leave_request(from, base),
-            PeerMessage::Removed(view) => {
-                membership.handle_own_removal(&view, health.has_diverged(), base);
+            PeerMessage::Join(member) => {
+                if membership.handle_join_request(member, base.facts(), actions) {
+                    self.propose_change();
+                }
             }
+            PeerMessage::Leave => {
+                membership.handle_leave_request(from);
+                self.propose_change();
+            }
+            PeerMessage::Removed(view) => self.handle_own_removal(&view),
             PeerMessage::ViewPersisted(recovery_epoch, number) => {
                 membership.handle_persisted_view(from, (recovery_epoch, number));
             }
-            PeerMessage::Admin(request) => membership.handle_forwarded_request(from, request, base),
+            PeerMessage::Admin(request) => self.handle_forwarded_request(from, request),
             PeerMessage::AdminRefused(request, reason) => {
-                membership.handle_refused_request(&request, &reason, base);
+                membership.handle_refused_request(&request, &reason, actions);
             }
-            PeerMessage::Unhealthy(problem) => Health::handle_unhealthy(from, problem, base),
+            PeerMessage::Unhealthy(problem) => {
+                health.handle_unhealthy(from, problem, base.facts(), actions)
+            }
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
             PeerMessage::CallCrashed(call) => {
-                let remedy = health.handle_crash_report(from, call, base);
-                self.apply_remedy(remedy);
+                let recovery = health.handle_crash_report(from, call, base.facts(), actions);
+                self.perform(recovery);
             }
             PeerMessage::CallRan(call) => {
-                let remedy = health.handle_ran_elsewhere(call, base);
-                self.apply_remedy(remedy);
+                let recovery = health.handle_ran_elsewhere(call, base.facts());
+                self.perform(recovery);
             }
             PeerMessage::Prepared(id, result) => self.handle_prepared(from, id, result),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
                 let epoch = (recovery_epoch, fork);
-                let remedy = health.handle_divergence_message(from, epoch, message, base);
-                self.apply_remedy(remedy);
+                let recovery =
+                    health.handle_divergence_message(from, epoch, message, base.facts(), actions);
+                self.perform(recovery);
             }
         }
     }
 
     /// The worker has made progress. `due` is the log time at which its next timer fires.
     fn handle_progress(&mut self, done: Vec<StepProgress>, due: Option<u64>) {
-        let Self { base, requests, snapshots, health, .. } = self;
+        let Self { base, actions, requests, snapshots, health, .. } = self;
         base.machine.set_worker_due(due);
         for progress in done {
             let number = progress.number();
@@ -298,13 +336,13 @@ impl Replica {
                 Some((answer, effect)) => {
                     health.record_answer(answer);
                     if let Some(effect) = effect {
-                        requests.effect(effect, base.id(), base.now(), &mut base.actions);
+                        requests.effect(effect, base.id(), base.now(), actions);
                     }
                 }
                 // The log contains no call of that number: it was a read.
                 None => {
                     if let StepProgress::Ended(_, outcome) = progress {
-                        requests.reply_read(number, outcome, base);
+                        requests.reply_read(number, outcome, &base.machine, actions);
                     }
                 }
             }
@@ -315,10 +353,10 @@ impl Replica {
         match result {
             Ok(()) => {
                 self.health.end_restore();
-                self.upgrades.code_loaded();
+                self.peers.code_loaded();
                 self.health.set_loading_code(false);
             }
-            Err(reason) => self.base.stop(Err(FatalError::WorkerRestore(reason))),
+            Err(reason) => self.stop(Err(FatalError::WorkerRestore(reason))),
         }
     }
 
@@ -327,70 +365,67 @@ impl Replica {
         self.upgrades.record(by, id, result);
         // A follower does not react to a peer's report. Otherwise two followers that each take the
         // other for the leader would exchange reports for ever.
-        if by == self.base.id() || self.base.is_serving_leader() {
+        if by == self.base.id() || self.base.facts().is_serving_leader() {
             self.advance_upgrade();
         }
     }
 
     fn handle_persisted(&mut self, number: u64) {
         let solo = self.base.consensus.persisted(number);
-        self.membership.persisted(number, &mut self.base);
+        self.membership.persisted(number, self.base.facts(), &mut self.actions);
         if let Some(view) = solo {
             self.went_solo(view);
         }
     }
 
     fn tick(&mut self) {
-        let Self { base, requests, health, .. } = self;
+        let Self { base, actions, requests, health, .. } = self;
         base.clock.tick();
         base.consensus.tick();
-        health.measure(requests.oldest_hosted_read(), base);
-        let remedy = health.check_divergence(base);
-        self.apply_remedy(remedy);
-        if let Some(problem) = self.health.report_problem(&mut self.base) {
-            self.membership.transfer_leadership(&problem.to_string(), &mut self.base);
+        health.measure(requests.oldest_hosted_read(), base.facts());
+        let recovery = health.check_divergence(base.facts(), actions);
+        self.perform(recovery);
+        if let Some(problem) = self.health.report_problem(self.base.facts(), &mut self.actions) {
+            self.transfer_leadership(&problem.to_string());
         }
         // Followers learn the last commit index at the next tick, if no append has carried it
         // before.
         self.base.consensus.broadcast_commit_index();
-        match self.base.phase() {
-            // The time is unknown before the first turn.
-            Phase::AwaitingGreeting { until: None } if self.base.clock.started().is_none() => {}
-            Phase::AwaitingGreeting { until: None } => {
-                let until = Some(self.base.now() + self.base.config().greeting);
-                self.base.set_phase(Phase::AwaitingGreeting { until });
-            }
-            Phase::AwaitingGreeting { until: Some(until) } if self.base.now() >= until => {
-                self.bootstrap();
-            }
-            Phase::AwaitingGreeting { .. } | Phase::Stopped => {}
-            Phase::Joining if self.upgrades.is_loading() => {}
-            Phase::Joining if self.membership.must_create_cluster(&self.base) => self.bootstrap(),
-            Phase::Joining => {
-                let not_ready = self.not_ready();
-                self.membership.tick(not_ready, &mut self.base);
-            }
-            Phase::Joined | Phase::Leaving { .. } => self.tick_member(),
+        if self.base.phase().has_joined() {
+            self.tick_member();
+        } else {
+            self.tick_before_joining();
         }
     }
 
     fn tick_member(&mut self) {
         if self.base.clock.is_every(CHECK_TICKS) {
-            let not_ready = self.not_ready();
-            self.requests.tick(not_ready, &mut self.base);
-            self.snapshots.renew_checkpoint(&self.base);
+            self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);
+            self.snapshots.renew_checkpoint(&self.base.capturing(&mut self.actions));
             self.advance_upgrade();
-            witness::report_replicated_index(&mut self.base);
-            self.base.liveness.forget_others(&self.base.machine.state().view);
-            let remedy = self.health.report_crash(&mut self.base);
-            self.apply_remedy(remedy);
+            let Self { base, actions, health, .. } = self;
+            witness::report_replicated_index(base.facts(), actions);
+            base.liveness.forget_others(&base.machine.state().view);
+            health.forget_others(base.view());
+            let recovery = health.report_crash(base.facts(), actions);
+            self.perform(recovery);
         }
-        let not_ready = self.not_ready();
-        self.membership.tick(not_ready, &mut self.base);
-        let remedy = self.health.rejoin_without_worker(&self.base);
-        self.apply_remedy(remedy);
+        self.membership.tick(self.base.facts(), &mut self.actions);
+        if self.base.facts().has_serving_leader() {
+            self.base.liveness.set_leader_contact(self.base.now());
+        }
+        if self.base.clock.is_every(REQUEST_TICKS) {
+            if matches!(self.base.phase(), Phase::Leaving { .. }) {
+                self.request_leave();
+            }
+            self.check_admin_requests();
+        }
+        if let Some(successor) = witness::successor(self.base.facts()) {
+            self.base.consensus.transfer(successor);
+        }
+        self.perform(self.health.rejoin_without_worker(self.base.facts()));
         self.go_solo_if_proven();
-        self.membership.propose_change(&mut self.base);
+        self.propose_change();
     }
 }
 
@@ -411,75 +446,89 @@ impl Replica {
         if self.base.phase() != Phase::Stopped {
             self.advance();
         }
-        actions.append(&mut self.base.actions);
+        if std::mem::take(&mut self.compares_contacts) && self.base.phase() != Phase::Stopped {
+            self.peers.report_contacts(self.contacts(), &mut self.actions);
+        }
+        self.actions.move_to(actions);
     }
 
     /// Returns the local time at which this leader needs a turn to fire the next timer of an
     /// object. Without that turn, the timer fires at the next tick.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
-        let due_ms = self.base.machine.due().filter(|_| self.base.is_serving_leader())?;
+        let due_ms = self.base.machine.due().filter(|_| self.base.facts().is_serving_leader())?;
         self.base.clock.local_time_of(due_ms)
     }
 
     fn advance(&mut self) {
-        if let Some(checkpoint) = self.snapshots.propose_checkpoint(&self.base) {
+        if let Some(checkpoint) =
+            self.snapshots.propose_checkpoint(&self.base.machine, self.base.now())
+        {
             self.requests.enqueue(checkpoint);
         }
         // Repeat if there is a new leader: all requests are then queued again.
         loop {
-            let has_room = !self.health.is_worker_full(&self.base)
-                && !self.membership.is_leaving_voter_needed(&self.base);
-            let room = if has_room { Room::Any } else { Room::Skips };
-            self.requests.propose(room, &mut self.base);
-            self.requests.request_read_index(&mut self.base);
+            let has_capacity = !self.health.is_worker_full(self.base.facts())
+                && !self.membership.is_leaving_voter_needed(self.base.facts());
+            let capacity = if has_capacity { Capacity::Any } else { Capacity::Skips };
+            let parts = &mut self.base.proposing(&mut self.actions);
+            self.requests.propose(capacity, parts);
+            self.requests.request_read_index(parts);
             while let Some(output) = self.base.consensus.next_output() {
                 // The disk works while this replica sends and applies.
                 if let Some(persist) = output.persist {
                     self.persist(persist);
                 }
                 for message in output.messages {
-                    self.base.send(message.to(), PeerMessage::Consensus(message));
+                    self.actions.send(message.to(), PeerMessage::Consensus(message));
                 }
                 for committed in output.committed {
                     if let Err(reason) = self.apply(committed) {
-                        self.base.stop(Err(reason));
+                        self.stop(Err(reason));
                         return;
                     }
                 }
                 self.requests.confirm_reads(output.reads);
             }
+            let applied = self.applied_index;
+            assert_eq!(
+                applied,
+                self.base.consensus.applied_index(),
+                "reads and snapshots see all that is applied"
+            );
+            let Self { base, actions, requests, .. } = self;
             // A backup is a read, too: it must contain all entries up to now.
-            for connection in self.requests.run_confirmed_reads(&mut self.base) {
-                let applied = self.base.consensus.applied_index();
+            for connection in requests.run_confirmed_reads(applied, &mut base.machine, actions) {
                 self.snapshots.request_backup(connection, applied);
             }
-            if !self.requests.follow_leader(&mut self.base) {
+            if !self.requests.follow_leader(self.base.facts(), &mut self.actions) {
                 break;
             }
             self.reset_liveness();
-            if matches!(self.base.phase(), Phase::Leaving { .. }) && !self.base.is_serving_leader()
+            if matches!(self.base.phase(), Phase::Leaving { .. })
+                && !self.base.facts().is_serving_leader()
             {
-                self.membership.request_leave(&mut self.base);
+                self.request_leave();
             }
         }
         // Other replicas must not install a state that this one is about to discard.
         let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
         let is_valid = !is_rejoining && !self.health.has_diverged();
-        self.snapshots.turn(is_valid, &mut self.base);
-        self.health.report_serving(&mut self.base);
+        self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
+        self.health.report_serving(self.base.facts(), &mut self.actions);
     }
 
     fn persist(&mut self, persist: Persist) {
-        self.snapshots.count(&persist, &self.base);
-        self.base.actions.push(Action::Persist(persist));
+        self.snapshots.count(&persist, self.base.config());
+        self.actions.push(Action::Persist(persist));
     }
 }
 
 /// What concerns several components.
 impl Replica {
     fn advance_upgrade(&mut self) {
-        if let Some(decision) = self.upgrades.report_or_decide(&mut self.base) {
+        if let Some(decision) = self.upgrades.report_or_decide(self.base.facts(), &mut self.actions)
+        {
             self.requests.enqueue(decision);
         }
     }
@@ -488,14 +537,14 @@ impl Replica {
     fn reset_liveness(&mut self) {
         self.base.liveness.reset(self.base.now());
         self.membership.reset();
-        self.requests.reset_activity(&self.base);
+        self.requests.reset_activity(&self.base.machine.state().sessions, self.base.now());
     }
 
-    fn apply_remedy(&mut self, remedy: Option<Remedy>) {
-        match remedy {
-            Some(Remedy::Skip(call)) => self.requests.enqueue_skip(call),
-            Some(Remedy::Rejoin(reason)) => self.rejoin(reason),
-            Some(Remedy::StopServing) => self.requests.disconnect_all(&mut self.base),
+    fn perform(&mut self, recovery: Option<RecoveryAction>) {
+        match recovery {
+            Some(RecoveryAction::Skip(call)) => self.requests.enqueue_skip(call),
+            Some(RecoveryAction::Rejoin(reason)) => self.rejoin(reason),
+            Some(RecoveryAction::StopServing) => self.requests.disconnect_all(&mut self.actions),
             None => {}
         }
     }

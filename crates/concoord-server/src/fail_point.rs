@@ -40,7 +40,7 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
         Action::Persist(_) => "driver::persist",
         Action::Save(_) => "driver::save",
         Action::Send(..) => "driver::send",
-        Action::Contacts => "driver::contacts",
+        Action::Contacts(_) => "driver::contacts",
         Action::View(_) => "driver::view",
         Action::Worker(WorkerAction::Apply { .. }) => "worker::apply",
         Action::Worker(WorkerAction::Snapshot(_)) => "worker::snapshot",

@@ -6,6 +6,7 @@ use std::time::Duration;
 use concoord_protocol::message::HostedCall;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId};
+use tracing::Level;
 
 use super::Replica;
 use crate::error::{FatalError, RestoreError};
@@ -13,8 +14,9 @@ use crate::format::durable::Snapshot;
 use crate::format::entry::{Command, Times, unpack};
 use crate::machine::{Catalog, Effect, Machine};
 use crate::raft::{Committed, GENESIS};
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Base};
 use crate::replica::events::{Action, CodeAction, WorkerAction};
+use crate::replica::membership::Membership;
 use crate::replica::requests::Requests;
 
 impl Replica {
@@ -23,6 +25,20 @@ impl Replica {
     /// # Errors
     /// If this replica can't apply it, and so must stop.
     pub(super) fn apply(&mut self, committed: Committed) -> Result<(), FatalError> {
+        match committed {
+            Committed::Entry { index, .. } | Committed::Change { index, .. } => {
+                assert_eq!(
+                    index - 1,
+                    self.applied_index,
+                    "entries are applied in order, without gaps"
+                );
+                self.applied_index = index;
+            }
+            Committed::Snapshot(Snapshot { index, .. }) => {
+                assert!(index >= self.applied_index, "a snapshot is not older than the state");
+                self.applied_index = index;
+            }
+        }
         match committed {
             // The first entry of a leader has no commands, and a witness has no objects to apply
             // them to.
@@ -35,9 +51,9 @@ impl Replica {
             }
             Committed::Snapshot(snapshot) => {
                 self.restore(&snapshot)?;
-                self.membership.snapshot_installed();
-                let Base { machine, actions, .. } = &mut self.base;
-                self.requests.reply_from_snapshot(&machine.state().sessions, actions);
+                self.peers.snapshot_installed();
+                self.requests
+                    .reply_from_snapshot(&self.base.machine.state().sessions, &mut self.actions);
                 self.view_changed();
             }
         }
@@ -62,13 +78,14 @@ impl Replica {
         effects.pass_calls();
         let is_checkpoint = effects.is_checkpoint;
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
-            self.snapshots.code_changed(&mut self.base);
+            self.snapshots.code_changed(&mut self.base.consensus);
             self.disconnect_if_read_only_changed(&old);
         }
         if is_checkpoint {
-            self.snapshots.apply_checkpoint((index, term), &mut self.base);
+            self.snapshots
+                .apply_checkpoint((index, term), &mut self.base.capturing(&mut self.actions));
         }
-        self.upgrades.prepare(&mut self.base);
+        self.upgrades.prepare(self.base.facts(), &mut self.actions);
         self.rejoin_if_skipped_call_ran();
         Ok(())
     }
@@ -76,7 +93,7 @@ impl Replica {
     /// Returns the state machine, and the receiver of its effects for the entry at `index`.
     fn machine_at(&mut self, index: u64) -> (&mut Machine, EntryEffects<'_>) {
         let (me, now, version) = (self.base.id(), self.base.now(), self.base.view().version);
-        let Self { requests, base: Base { machine, actions, .. }, .. } = self;
+        let Self { requests, actions, base: Base { machine, .. }, .. } = self;
         let effects = EntryEffects {
             index,
             times: Times { time_ms: machine.state().time_ms, clock_ms: machine.state().clock_ms },
@@ -97,14 +114,24 @@ impl Replica {
             let (machine, mut effects) = self.machine_at(index);
             machine.version_raised(index, &mut |effect| effects.handle(effect));
             effects.pass_calls();
-            self.upgrades.prepare(&mut self.base);
+            self.upgrades.prepare(self.base.facts(), &mut self.actions);
         }
-        let base = &mut self.base;
+        let Self { base, actions, peers, membership, snapshots, .. } = self;
         if matches!(change, Change::Promote(_)) && base.view().id().creator == Some(base.id()) {
-            base.actions.push(Action::NewCluster(base.view().cluster));
+            actions.push(Action::NewCluster(base.view().cluster));
         }
-        self.snapshots.members_changed(index, &change, &self.base);
-        self.membership.apply_change(change, &mut self.base);
+        snapshots.members_changed(index, &change, &base.config().member);
+        Membership::note_change(&change, base.view(), actions);
+        let removed = if let Change::Remove { id, .. } = change {
+            base.view().member(id).cloned()
+        } else {
+            None
+        };
+        base.machine.apply_change(change);
+        if let Some(member) = removed {
+            peers.member_removed(member.id);
+            membership.member_removed(member, base.facts(), actions);
+        }
         // Replicas that join or leave wait for the commit.
         self.base.consensus.followers_wait();
         self.view_changed();
@@ -113,10 +140,11 @@ impl Replica {
 
     /// Replaces the state of this replica by the snapshot.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
-        let Self { base, snapshots, health, .. } = self;
+        let Self { base, actions, snapshots, health, .. } = self;
         base.config().member.versions.check(snapshot.version())?;
         if base.is_witness() {
-            return snapshots.installed_by_witness(snapshot, base);
+            base.machine.replace_view(snapshots.installed_by_witness(snapshot)?);
+            return Ok(());
         }
         // Only witnesses get snapshots without an object, except for the initial state.
         if snapshot.object.is_none() && snapshot.index > GENESIS {
@@ -126,15 +154,15 @@ impl Replica {
         let object = base.machine.restore(snapshot)?;
         let Catalog { code, default_class, .. } = &**base.machine.catalog();
         if *code != old.code || !code.is_empty() && *default_class != old.default_class {
-            base.actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
+            actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
             health.set_loading_code(true);
         }
         if let Some(object) = object {
-            base.actions.push(Action::Worker(WorkerAction::Restore(object)));
+            actions.push(Action::Worker(WorkerAction::Restore(object)));
             health.begin_restore(snapshot.index, base.now());
         }
-        snapshots.installed(snapshot, base);
-        self.upgrades.snapshot_installed(base);
+        snapshots.installed(snapshot, &mut base.capturing(actions));
+        self.upgrades.snapshot_installed(base.facts(), actions);
         self.disconnect_if_read_only_changed(&old);
         Ok(())
     }
@@ -145,7 +173,7 @@ impl Replica {
         let new = self.base.machine.catalog();
         // Clients learn the default class in the welcome.
         if !new.keeps_read_only_methods(old) || new.default_class != old.default_class {
-            self.requests.disconnect_all(&mut self.base);
+            self.requests.disconnect_all(&mut self.actions);
         }
     }
 }
@@ -158,7 +186,7 @@ struct EntryEffects<'a> {
     me: ReplicaId,
     now: Duration,
     requests: &'a mut Requests,
-    actions: &'a mut Vec<Action>,
+    actions: &'a mut Actions,
     /// The calls that the worker has yet to get. It gets as many as possible at once.
     calls: Vec<HostedCall>,
     /// Whether the entry contains a checkpoint.
@@ -186,13 +214,13 @@ impl EntryEffects<'_> {
                 let classes = classes.filter(|classes| !classes.is_empty());
                 let classes = classes.as_deref().unwrap_or("the classes");
                 let text = format!("upgraded {classes} at entry {}", self.index);
-                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.note(Level::INFO, text);
                 self.actions.extend(code.map(|code| CodeAction::Commit(code).into()));
             }
             Effect::UpgradeAborted(error) => {
                 self.pass_calls();
                 let text = format!("upgrade aborted: {error}");
-                self.actions.push(Action::Note(tracing::Level::INFO, text));
+                self.actions.note(Level::INFO, text);
                 self.actions.push(CodeAction::Abort.into());
             }
             effect @ (Effect::Opened(..)

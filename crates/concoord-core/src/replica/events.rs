@@ -161,8 +161,9 @@ pub enum Action {
     HangUp(ReplicaId),
     /// Pass this to the worker, or to the part of the server that replaces the worker.
     Worker(WorkerAction),
-    /// [`Replica::contacts`](crate::replica::Replica::contacts) has changed.
-    Contacts,
+    /// Keep a connection to these addresses from now on, and to no others. Dial again when one
+    /// breaks.
+    Contacts(Vec<Contact>),
     /// Send this backup to the client that requested it.
     Backup(ConnectionId, SnapshotMetadata, Snapshot),
     /// The view has changed.

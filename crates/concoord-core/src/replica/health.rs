@@ -28,9 +28,9 @@ use self::worker_lag::WorkerLag;
 use crate::format::entry::StepId;
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage};
-use crate::replica::base::{Base, Phase, RejoinReason};
+use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::Action;
-use crate::replica::readiness::{NotReady, Problem};
+use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::witness;
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
@@ -48,6 +48,7 @@ pub(crate) struct Health {
     crashes: Crashes,
     divergence: Divergence,
     rate: CallRate,
+    reported: ReportedProblems,
     /// Whether [`Action::Serving`] was returned.
     has_reported_serving: bool,
     /// Whether a new worker is loading the code of a snapshot. That may fail.
@@ -93,7 +94,7 @@ impl CallRate {
 
 /// What must follow from a check of the health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(crate) enum RecoveryAction {
     /// The log must skip this call on all replicas.
     Skip(StepId),
     /// This replica must leave, and join again to install the state of the others.
@@ -104,14 +105,14 @@ pub(crate) enum Remedy {
 
 impl Health {
     /// Measures all delays. `oldest_read` is the first unfinished read in the worker.
-    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, base: &Base) {
-        let now = base.now();
-        let consensus = &base.consensus;
+    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
+        let now = facts.now();
+        let consensus = facts.consensus;
         self.unpersisted.update(consensus.oldest_unpersisted(), now);
-        let has_uncommitted = base.is_serving_leader() && consensus.uncommitted() > 0;
+        let has_uncommitted = facts.is_serving_leader() && consensus.uncommitted() > 0;
         self.uncommitted.update(has_uncommitted.then(|| consensus.commit_index() + 1), now);
-        self.worker.measure(oldest_read, base);
-        self.rate.update(base.machine.state().calls, now);
+        self.worker.measure(oldest_read, facts);
+        self.rate.update(facts.machine.state().calls, now);
     }
 
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
@@ -120,9 +121,9 @@ impl Health {
         self.uncommitted.reset(now);
     }
 
-    pub(crate) fn set_members(&mut self, view: &View, base: &mut Base) {
-        self.crashes.set_members(view);
-        self.divergence.set_members(view, base);
+    pub(crate) fn set_members(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        self.crashes.set_members(facts.view());
+        self.divergence.set_members(facts.view(), facts.id(), actions);
     }
 
     pub(crate) const fn set_loading_code(&mut self, is_loading: bool) {
@@ -130,19 +131,19 @@ impl Health {
     }
 
     /// Tells the server when this replica is ready for the first time.
-    pub(crate) fn report_serving(&mut self, base: &mut Base) {
+    pub(crate) fn report_serving(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         if !self.has_reported_serving
             && !self.is_loading_code
-            && base.phase() == Phase::Joined
-            && self.not_ready(base).is_none()
+            && facts.phase == Phase::Joined
+            && self.not_ready(facts).is_none()
         {
             self.has_reported_serving = true;
-            base.actions.push(Action::Serving);
+            actions.push(Action::Serving);
         }
     }
 
     /// Returns the worst problem of this replica, if it has one.
-    fn problem(&self, base: &Base) -> Option<Problem> {
+    fn problem(&self, facts: Facts<'_>) -> Option<Problem> {
         if let Some(problem) = self.divergence.problem() {
             return Some(problem);
         }
@@ -150,23 +151,27 @@ impl Health {
             return Some(Problem::NoWorker(missing.reason.clone()));
         }
         if let Backlog(Some((_, since))) = self.unpersisted {
-            let taken = base.now() - since;
-            if taken > base.config().disk_timeout {
+            let taken = facts.now() - since;
+            if taken > facts.config.disk_timeout {
                 return Some(Problem::SlowDisk(taken));
             }
         }
-        self.worker.lag(base).map(Problem::SlowWorker)
+        self.worker.lag(facts).map(Problem::SlowWorker)
     }
 
     /// Reports a problem of this replica to the others. Returns it if this replica should
     /// transfer leadership: it leads, and a reachable voter has no problem or a less severe
     /// one.
-    pub(crate) fn report_problem(&mut self, base: &mut Base) -> Option<Problem> {
-        let Some(problem) = self.problem(base) else {
+    pub(crate) fn report_problem(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Problem> {
+        let Some(problem) = self.problem(facts) else {
             self.last_report = None;
             return None;
         };
-        if self.last_report.is_some_and(|reported_at| base.now() < reported_at + REPORT_INTERVAL) {
+        if self.last_report.is_some_and(|reported_at| facts.now() < reported_at + REPORT_INTERVAL) {
             return None;
         }
         // The others remove a diverged replica as soon as they know. So this replica first looks
@@ -174,39 +179,57 @@ impl Health {
         if self.divergence.is_searching() {
             return None;
         }
-        self.last_report = Some(base.now());
-        base.send_to_voters_with_objects(&PeerMessage::Unhealthy(problem.kind()));
+        self.last_report = Some(facts.now());
+        actions.send_to_each(
+            facts.other_voters_with_objects(),
+            &PeerMessage::Unhealthy(problem.kind()),
+        );
         // The report of the first difference has told operators of a divergence.
         if !self.has_diverged() {
-            base.note(Level::WARN, problem.to_string());
+            actions.note(Level::WARN, problem.to_string());
         }
-        let leads = base.is_serving_leader() && base.phase() == Phase::Joined;
-        (leads && has_healthier_voter(problem.kind(), base)).then_some(problem)
+        let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
+        (leads && has_healthier_voter(problem.kind(), &self.reported, facts)).then_some(problem)
     }
 
     /// A member reports a problem. If it has no worker, the leader answers with the progress of its
     /// own worker: see [`Self::rejoin_without_worker`].
-    pub(crate) fn handle_unhealthy(id: ReplicaId, problem: HealthProblem, base: &mut Base) {
-        if base.view().member(id).is_none() {
+    pub(crate) fn handle_unhealthy(
+        &mut self,
+        id: ReplicaId,
+        problem: HealthProblem,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        if facts.view().member(id).is_none() {
             return;
         }
-        base.liveness.set_problem(id, problem, base.now());
-        if problem == HealthProblem::NoWorker && base.is_serving_leader() {
-            base.send(id, PeerMessage::WorkerProgress(base.machine.last_run()));
+        self.reported.record(id, problem, facts.now());
+        if problem == HealthProblem::NoWorker && facts.is_serving_leader() {
+            actions.send(id, PeerMessage::WorkerProgress(facts.machine.last_run()));
         }
     }
 
+    /// Returns the problems of the other members.
+    pub(crate) const fn reported(&self) -> &ReportedProblems {
+        &self.reported
+    }
+
+    /// Forgets the problems of replicas that are no members.
+    pub(crate) fn forget_others(&mut self, view: &View) {
+        self.reported.forget_others(view);
+    }
+
     /// Returns the reason why calls would not be answered now; `None` if they would.
-    pub(crate) fn not_ready(&self, base: &Base) -> Option<NotReady> {
-        match base.phase() {
-            Phase::AwaitingGreeting { .. } => return Some(NotReady::Starting),
-            Phase::Joining => return Some(NotReady::Joining),
-            Phase::Stopped => return Some(NotReady::Stopping),
-            Phase::Joined if base.view().is_provisional() => return Some(NotReady::Founding),
-            Phase::Joined | Phase::Leaving { .. } => {}
+    pub(crate) fn not_ready(&self, facts: Facts<'_>) -> Option<NotReady> {
+        if let Some(reason) = facts.phase.not_ready() {
+            return Some(reason);
         }
-        let me = &base.config().member;
-        let view = base.view();
+        if facts.phase == Phase::Joined && facts.view().is_provisional() {
+            return Some(NotReady::Founding);
+        }
+        let me = &facts.config.member;
+        let view = facts.view();
         match view.role(me.id) {
             Some(Role::Voter) => {}
             // It stays a learner, and serves clients as voters do.
@@ -217,36 +240,36 @@ impl Health {
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
         }
-        if let Some(problem) = self.problem(base) {
+        if let Some(problem) = self.problem(facts) {
             return Some(NotReady::Unhealthy(problem));
         }
-        if let Some(witness) = witness::leader(base) {
+        if let Some(witness) = witness::leader(facts) {
             return Some(NotReady::WitnessLeads(witness));
         }
-        if let Some(stuck) = self.stuck_log(base) {
+        if let Some(stuck) = self.stuck_log(facts) {
             return Some(stuck);
         }
-        if base.is_established_serving_leader() {
+        if facts.is_established_serving_leader() {
             return None;
         }
-        match base.consensus.leader() {
+        match facts.consensus.leader() {
             Some(leader) if leader == me.id => Some(NotReady::NewLeader),
-            Some(leader) if base.is_reachable(leader) => None,
-            _ => Some(base.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
+            Some(leader) if facts.is_reachable(leader) => None,
+            _ => Some(facts.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
         }
     }
 
     /// Whether the commit index does not advance although a majority is reachable: some disks or
     /// workers are too slow, and their replicas accept no entries.
-    fn stuck_log(&self, base: &Base) -> Option<NotReady> {
+    fn stuck_log(&self, facts: Facts<'_>) -> Option<NotReady> {
         let (first, since) = self.uncommitted.0?;
-        let taken = base.now().saturating_sub(since);
-        if taken <= base.config().dead_timeout {
+        let taken = facts.now().saturating_sub(since);
+        if taken <= facts.config.dead_timeout {
             return None;
         }
-        let others = base.view().voters().filter(|voter| voter.id != base.id());
+        let others = facts.view().voters().filter(|voter| voter.id != facts.id());
         let lacking: Vec<Address> = others
-            .filter(|voter| base.consensus.matched(voter.id) < first)
+            .filter(|voter| facts.consensus.matched(voter.id) < first)
             .map(|voter| voter.address.clone())
             .collect();
         // If no voter lacks the entry, its commit is under way.
@@ -263,9 +286,10 @@ impl Health {
     /// A follower still accepts entries while it waits for the log to skip a call or to remove it:
     /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
     /// calls only while its own worker keeps up.
-    pub(crate) fn is_worker_full(&self, base: &Base) -> bool {
-        let waits = self.crashes.is_stuck() || matches!(base.phase(), Phase::Leaving { .. });
-        base.machine.steps().bytes() > UNFINISHED_BYTES_MAX && (!waits || base.is_serving_leader())
+    pub(crate) fn is_worker_full(&self, facts: Facts<'_>) -> bool {
+        let waits = self.crashes.is_stuck() || matches!(facts.phase, Phase::Leaving { .. });
+        facts.machine.steps().bytes() > UNFINISHED_BYTES_MAX
+            && (!waits || facts.is_serving_leader())
     }
 
     /// The worker must restore a snapshot at that index, which replaces all unfinished calls.
@@ -307,59 +331,68 @@ impl Health {
     /// It stays if the leader has no worker either, or a worker that has made less progress. Calls
     /// that ran only here may have been acknowledged. If this replica left, no other could prevent
     /// that the log skips them.
-    pub(crate) fn rejoin_without_worker(&self, base: &Base) -> Option<Remedy> {
+    pub(crate) fn rejoin_without_worker(&self, facts: Facts<'_>) -> Option<RecoveryAction> {
         let missing = self.worker.missing()?;
-        if base.is_serving_leader() {
+        if facts.is_serving_leader() {
             return None;
         }
         // The new state comes from the leader.
-        let leader = base.serving_leader()?;
-        let leader_problem = base.problem_of(leader);
-        if !base.is_reachable(leader)
+        let leader = facts.serving_leader()?;
+        let leader_problem = self.reported.of(leader, facts.now());
+        if !facts.is_reachable(leader)
             || matches!(leader_problem, Some(HealthProblem::NoWorker | HealthProblem::Diverged))
         {
             return None;
         }
-        let rejoin = Remedy::Rejoin(RejoinReason::NoWorker);
+        let rejoin = RecoveryAction::Rejoin(RejoinReason::NoWorker);
         if missing.is_unrecoverable {
             return Some(rejoin);
         }
         // A worker may still start.
-        if base.now() < missing.since + base.config().dead_timeout {
+        if facts.now() < missing.since + facts.config.dead_timeout {
             return None;
         }
         // Calls may have run only here.
-        if self.worker.progress_of(leader).is_none_or(|step| step < base.machine.last_run()) {
+        if self.worker.progress_of(leader).is_none_or(|step| step < facts.machine.last_run()) {
             return None;
         }
-        let is_waited_for = self.is_worker_full(base) || self.crashes.has_reported(leader);
+        let is_waited_for = self.is_worker_full(facts) || self.crashes.has_reported(leader);
         is_waited_for.then_some(rejoin)
     }
 
     /// The worker has crashed twice at the call of that number.
-    pub(crate) fn handle_worker_crash(&mut self, number: u64, base: &mut Base) -> Option<Remedy> {
-        let Some(step) = base.machine.steps().id_of(number) else {
+    pub(crate) fn handle_worker_crash(
+        &mut self,
+        number: u64,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let Some(step) = facts.machine.steps().id_of(number) else {
             // New workers crash at a call that has run here before, and that they have to repeat to
             // reach the present state. It can't be skipped: its reply may have reached the client.
             // If the worker is about to get another state, this does not matter.
             if !self.worker.is_restoring() {
                 let reason = "each crashes at a call that has run here before; a snapshot of \
                               another replica solves this, or a restart from the disk";
-                self.worker.set_unrecoverable(reason.into(), base.now());
+                self.worker.set_unrecoverable(reason.into(), facts.now());
             }
             return None;
         };
         let text = format!("{step} crashed the object twice");
-        base.note(Level::ERROR, text);
+        actions.note(Level::ERROR, text);
         self.crashes.set_stuck(number);
-        self.report_crash(base)
+        self.report_crash(facts, actions)
     }
 
     /// Reports the call that crashes this worker to the other replicas with objects.
-    pub(crate) fn report_crash(&mut self, base: &mut Base) -> Option<Remedy> {
-        let call = self.crashes.stuck_call(&base.machine)?;
-        base.send_to_voters_with_objects(&PeerMessage::CallCrashed(call));
-        self.handle_crash_report(base.id(), call, base)
+    pub(crate) fn report_crash(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let call = self.crashes.stuck_call(facts.machine)?;
+        actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::CallCrashed(call));
+        self.handle_crash_report(facts.id(), call, facts, actions)
     }
 
     /// A member reports a call that crashes its worker.
@@ -367,21 +400,26 @@ impl Health {
         &mut self,
         by: ReplicaId,
         call: StepId,
-        base: &mut Base,
-    ) -> Option<Remedy> {
-        match self.crashes.handle_report(by, call, base)? {
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        match self.crashes.handle_report(by, call, facts)? {
             CrashVerdict::Ran => {
-                base.send(by, PeerMessage::CallRan(call));
+                actions.send(by, PeerMessage::CallRan(call));
                 None
             }
-            CrashVerdict::Skip => Some(Remedy::Skip(call)),
+            CrashVerdict::Skip => Some(RecoveryAction::Skip(call)),
         }
     }
 
     /// Another replica has run the call.
-    pub(crate) fn handle_ran_elsewhere(&mut self, call: StepId, base: &Base) -> Option<Remedy> {
-        let must_rejoin = self.crashes.ran_elsewhere(call, base);
-        must_rejoin.then_some(Remedy::Rejoin(RejoinReason::CallRanElsewhere))
+    pub(crate) fn handle_ran_elsewhere(
+        &mut self,
+        call: StepId,
+        facts: Facts<'_>,
+    ) -> Option<RecoveryAction> {
+        let must_rejoin = self.crashes.ran_elsewhere(call, facts);
+        must_rejoin.then_some(RecoveryAction::Rejoin(RejoinReason::CallRanElsewhere))
     }
 
     /// A hosted object has answered.
@@ -390,8 +428,12 @@ impl Health {
     }
 
     /// At each tick: asks other replicas for the digests of their answers, or answers the leader.
-    pub(crate) fn check_divergence(&mut self, base: &mut Base) -> Option<Remedy> {
-        self.divergence.tick(base)
+    pub(crate) fn check_divergence(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        self.divergence.tick(facts, actions)
     }
 
     /// Handles a message of another member's divergence check, sent in that recovery epoch and fork.
@@ -400,14 +442,15 @@ impl Health {
         from: ReplicaId,
         epoch: (u64, u64),
         message: DivergenceMessage,
-        base: &mut Base,
-    ) -> Option<Remedy> {
-        let view_id = base.view().id();
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let view_id = facts.view().id();
         // Replicas of another epoch or fork may rightly have other answers.
         if epoch != (view_id.recovery_epoch, view_id.fork) {
             return None;
         }
-        self.divergence.handle(from, message, base)
+        self.divergence.handle(from, message, facts, actions)
     }
 
     pub(crate) const fn has_diverged(&self) -> bool {
@@ -427,10 +470,10 @@ impl Health {
 
 /// Whether this replica can reach another voter with objects that has no problem, or a less severe
 /// one.
-fn has_healthier_voter(own: HealthProblem, base: &Base) -> bool {
-    base.view().voters_with_objects().any(|other| {
-        other.id != base.id()
-            && base.is_reachable(other.id)
-            && base.problem_of(other.id).is_none_or(|theirs| theirs < own)
+fn has_healthier_voter(own: HealthProblem, reported: &ReportedProblems, facts: Facts<'_>) -> bool {
+    facts.view().voters_with_objects().any(|other| {
+        other.id != facts.id()
+            && facts.is_reachable(other.id)
+            && reported.of(other.id, facts.now()).is_none_or(|theirs| theirs < own)
     })
 }

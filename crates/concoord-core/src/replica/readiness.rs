@@ -2,13 +2,18 @@
 //!
 //! Components decide by these values. They become text when an operator or a client reads them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::view::{ReplicaId, View};
 
 use crate::peer::HealthProblem;
+
+/// How long a reported problem of a member counts. The member repeats the report.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a replica answers no calls now. [`Health`](crate::replica::health::Health) finds out. Other components
 /// get it as `not_ready`; `None` means that calls are answered.
@@ -99,6 +104,27 @@ impl fmt::Display for Problem {
                 write!(f, "the worker is {:.0} s behind", taken.as_secs_f64())
             }
         }
+    }
+}
+
+/// The problems that other members have reported, each with its time.
+#[derive(Default)]
+pub(crate) struct ReportedProblems(BTreeMap<ReplicaId, (HealthProblem, Duration)>);
+
+impl ReportedProblems {
+    pub(crate) fn record(&mut self, id: ReplicaId, problem: HealthProblem, now: Duration) {
+        self.0.insert(id, (problem, now));
+    }
+
+    /// Returns the problem that this member has reported recently.
+    pub(crate) fn of(&self, id: ReplicaId, now: Duration) -> Option<HealthProblem> {
+        let (problem, reported_at) = self.0.get(&id)?;
+        (*reported_at + PROBLEM_TIMEOUT > now).then_some(*problem)
+    }
+
+    /// Forgets the reports of replicas that are no members.
+    pub(crate) fn forget_others(&mut self, view: &View) {
+        self.0.retain(|id, _| view.member(*id).is_some());
     }
 }
 

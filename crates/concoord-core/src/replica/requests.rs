@@ -60,12 +60,15 @@ use self::admission::{interface_for_client, refusal};
 use self::connections::{Connections, OverLimit};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
-pub(crate) use self::proposing::Room;
+pub(crate) use self::proposing::Capacity;
 use self::reads::{Read, ReadKind, Reads};
 use self::replies::Replies;
 use self::session_activity::SessionActivity;
 use crate::format::entry::Command;
-use crate::replica::base::Base;
+use crate::machine::Machine;
+use crate::machine::session::Sessions;
+use crate::raft::Consensus;
+use crate::replica::base::{Actions, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
 use crate::replica::readiness::NotReady;
 
@@ -96,23 +99,29 @@ impl Requests {
     }
 
     /// Handles a request that needs the objects of this replica.
-    pub(crate) fn handle(&mut self, connection: ConnectionId, request: Request, base: &mut Base) {
+    pub(crate) fn handle(
+        &mut self,
+        connection: ConnectionId,
+        request: Request,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
         let within_limits = match request {
-            Request::Open => self.open_session(connection, base),
-            Request::Call(call) => self.call(connection, call, base),
-            Request::KeepAlive(session) => self.keep_alive(connection, session, base),
+            Request::Open => self.open_session(connection, facts.id()),
+            Request::Call(call) => self.call(connection, call, facts, actions),
+            Request::KeepAlive(session) => self.keep_alive(connection, session, facts),
             Request::Acknowledge { session, acked, received } => {
-                self.acknowledge(session, acked, received, base);
+                self.acknowledge(session, acked, received, &facts.machine.state().sessions);
                 Ok(())
             }
             Request::Close(session) => self.submit(connection, Command::Close(session)),
             Request::Cancel(call) => self.submit(connection, Command::Cancel(call)),
             Request::Interface(class) => {
-                let answer = match interface_for_client(&class, &base.machine) {
+                let answer = match interface_for_client(&class, facts.machine) {
                     Ok(interface) => Answer::Interface(interface.clone()),
                     Err(refusal) => Answer::NoInterface(refusal),
                 };
-                base.answer(connection, answer);
+                actions.answer(connection, answer);
                 Ok(())
             }
             Request::Backup => {
@@ -123,18 +132,18 @@ impl Requests {
             Request::Status | Request::Admin(_) | Request::Keys(_) => Ok(()),
         };
         if within_limits.is_err() {
-            base.actions.push(Action::Disconnect(connection));
+            actions.push(Action::Disconnect(connection));
         }
     }
 
-    fn open_session(&mut self, connection: ConnectionId, base: &Base) -> Result<(), OverLimit> {
+    fn open_session(&mut self, connection: ConnectionId, me: ReplicaId) -> Result<(), OverLimit> {
         // A repeated request opens no second session.
         let key = RequestKey::Open(connection);
         if self.pending.contains(key) {
             return Ok(());
         }
         self.connections.charge_session(connection)?;
-        let open = Command::Open(base.id(), connection, self.connections.origin(connection));
+        let open = Command::Open(me, connection, self.connections.origin(connection));
         let open = Arc::new(open);
         self.pending.insert(key, connection, Arc::clone(&open));
         self.queue.push(open);
@@ -145,18 +154,19 @@ impl Requests {
         &mut self,
         connection: ConnectionId,
         call: Call,
-        base: &mut Base,
+        facts: Facts<'_>,
+        actions: &mut Actions,
     ) -> Result<(), OverLimit> {
         // Every replica would refuse this call, so don't log it.
-        if let Some(refusal) = refusal(&call, &base.machine) {
+        if let Some(refusal) = refusal(&call, facts.machine) {
             let outcome = Outcome::Refused(refusal);
-            base.answer(connection, Answer::Reply { sequence: call.sequence, outcome });
+            actions.answer(connection, Answer::Reply { sequence: call.sequence, outcome });
             return Ok(());
         }
-        self.renew_session(call.session, connection, base);
+        self.renew_session(call.session, connection, facts);
         self.connections.charge_call(connection, &call)?;
         // Acknowledgements of parked calls must reach the log, so a read with such uses it too.
-        if base.machine.is_read_only(&call) && call.received.is_empty() {
+        if facts.machine.is_read_only(&call) && call.received.is_empty() {
             self.reads.push(connection, ReadKind::Call(call));
         } else {
             self.add_pending(connection, Command::Call(call));
@@ -170,9 +180,9 @@ impl Requests {
         &mut self,
         connection: ConnectionId,
         session: SessionId,
-        base: &Base,
+        facts: Facts<'_>,
     ) -> Result<(), OverLimit> {
-        self.renew_session(session, connection, base);
+        self.renew_session(session, connection, facts);
         self.connections.charge(connection, 0)?;
         self.reads.push(connection, ReadKind::KeepAlive(session));
         Ok(())
@@ -202,25 +212,31 @@ impl Requests {
         &mut self,
         session: SessionId,
         connection: ConnectionId,
-        base: &Base,
+        facts: Facts<'_>,
     ) {
-        if base.machine.state().sessions.contains(session) {
-            self.activity.active(session, connection, base.now());
+        if facts.machine.state().sessions.contains(session) {
+            self.activity.active(session, connection, facts.now());
         }
     }
 
     /// Renews the sessions that were last active on this connection.
-    pub(crate) fn renew_sessions(&mut self, connection: ConnectionId, base: &Base) {
+    pub(crate) fn renew_sessions(&mut self, connection: ConnectionId, facts: Facts<'_>) {
         for session in self.activity.on(connection) {
-            self.renew_session(session, connection, base);
+            self.renew_session(session, connection, facts);
         }
     }
 
     /// An idle client acknowledges replies. If its session keeps at least
     /// [`SESSION_IDLE_REPLY_BYTES`], this proposes a command that deletes them on all replicas. A
     /// lost proposal needs no retry: the client repeats the acknowledgement with each keep-alive.
-    fn acknowledge(&mut self, session: SessionId, acked: u64, received: Vec<u64>, base: &Base) {
-        let kept = base.machine.state().sessions.reply_bytes(session);
+    fn acknowledge(
+        &mut self,
+        session: SessionId,
+        acked: u64,
+        received: Vec<u64>,
+        sessions: &Sessions,
+    ) {
+        let kept = sessions.reply_bytes(session);
         if kept < SESSION_IDLE_REPLY_BYTES || received.len() > RECEIVED_MAX {
             return;
         }
@@ -234,35 +250,40 @@ impl Requests {
     }
 
     /// Performs periodic work.
-    pub(crate) fn tick(&mut self, not_ready: Option<NotReady>, base: &mut Base) {
+    pub(crate) fn tick(
+        &mut self,
+        not_ready: Option<NotReady>,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
         // Overdue calls go to the front, since they are older than those in the queue. The end of a
         // session must not overtake its calls.
-        let overdue = self.pending.overdue(base.now());
+        let overdue = self.pending.overdue(facts.now());
         let is_call = |command: &Arc<Command>| matches!(**command, Command::Call(_));
         let (calls, others): (Vec<_>, Vec<_>) = overdue.into_iter().partition(is_call);
         for call in calls.into_iter().rev() {
             self.queue.push_first(call);
         }
         self.queue.extend(others);
-        self.reads.requeue_overdue(base.now());
-        if base.is_established_serving_leader() {
-            self.expire_sessions(base);
-        } else if let Some(leader) = base.serving_leader() {
-            self.report_active_sessions(leader, base);
+        self.reads.requeue_overdue(facts.now());
+        if facts.is_established_serving_leader() {
+            self.activity.queue_expirations(&mut self.queue, facts, actions);
+        } else if let Some(leader) = facts.serving_leader() {
+            self.activity.report(leader, actions);
         }
         // Tell clients with open requests why they have to wait.
         if let Some(reason) = not_ready.map(|reason| reason.to_string()) {
             let waiting = self.connections.with_open_calls().chain(self.pending.opening());
             for connection in waiting.collect::<BTreeSet<_>>() {
-                base.answer(connection, Answer::Waiting(reason.clone()));
+                actions.answer(connection, Answer::Waiting(reason.clone()));
             }
         }
     }
 
     /// Whether the log contains an unapplied expiration of a session that has been active since.
     /// Until the expiration is applied, the leader confirms no read index.
-    pub(crate) fn has_contested_expiration(&self, base: &Base) -> bool {
-        base.is_serving_leader() && self.activity.contested_index() > base.consensus.applied_index()
+    pub(crate) fn has_contested_expiration(&self, consensus: &Consensus) -> bool {
+        consensus.is_leader() && self.activity.contested_index() > consensus.applied_index()
     }
 
     /// Another replica reports that these sessions are active.
@@ -273,22 +294,22 @@ impl Requests {
     }
 
     /// Starts to count the silence of all sessions now.
-    pub(crate) fn reset_activity(&mut self, base: &Base) {
-        self.activity.reset(base.machine.state().sessions.ids(), base.now());
+    pub(crate) fn reset_activity(&mut self, sessions: &Sessions, now: Duration) {
+        self.activity.reset(sessions.ids(), now);
     }
 
     /// Submits all open requests again if there is a new leader or term. The sessions detect those
     /// that are committed already. Returns whether there is a new leader.
-    pub(crate) fn follow_leader(&mut self, base: &mut Base) -> bool {
-        let leader = base.serving_leader().map(|leader| (leader, base.consensus.term()));
+    pub(crate) fn follow_leader(&mut self, facts: Facts<'_>, actions: &mut Actions) -> bool {
+        let leader = facts.serving_leader().map(|leader| (leader, facts.consensus.term()));
         if leader == self.leader || leader.is_none() {
             return false;
         }
         self.leader = leader;
         self.resubmit_all();
-        if let Some(member) = leader.and_then(|(id, _)| base.view().member(id)) {
+        if let Some(member) = leader.and_then(|(id, _)| facts.view().member(id)) {
             let address = member.address.clone();
-            self.send_to_all(&Answer::Leader(address), base);
+            self.send_to_all(&Answer::Leader(address), actions);
         }
         true
     }
@@ -312,26 +333,30 @@ impl Requests {
     /// A client that gets an answer relies on its session for the whole timeout, from the time when
     /// it sent the request. So the replica first reports these sessions to the leader, on the same
     /// stream.
-    pub(crate) fn request_read_index(&mut self, base: &mut Base) {
-        if !self.reads.needs_index(base.clock.ticks()) {
+    pub(crate) fn request_read_index(&mut self, parts: &mut Proposing<'_>) {
+        let Proposing { leader, clock, consensus, actions, .. } = parts;
+        if !self.reads.needs_index(clock.ticks()) {
             return;
         }
-        // Without a leader the reads stay in the queue. A new leader may not know all committed
-        // entries yet.
-        let other_leader = base.serving_leader().filter(|_| !base.is_serving_leader());
-        if other_leader.is_none() && !base.is_established_serving_leader() {
+        let may_ask = match leader {
+            // The reads stay in the queue.
+            Leader::Unknown => false,
+            Leader::Other(_) => true,
+            // A new leader may not know all committed entries yet.
+            Leader::ThisReplica => {
+                consensus.is_established_leader() && !self.has_contested_expiration(consensus)
+            }
+        };
+        if !may_ask {
             return;
         }
-        if self.has_contested_expiration(base) {
-            return;
-        }
-        let reads = self.reads.take_queued(base.clock.ticks());
-        if let Some(leader) = other_leader {
+        let reads = self.reads.take_queued(clock.ticks());
+        if let Leader::Other(leader) = *leader {
             self.activity.mark_unreported(reads.iter().filter_map(|read| read.kind.session()));
-            self.report_active_sessions(leader, base);
+            self.activity.report(leader, actions);
         }
-        let number = base.consensus.read();
-        self.reads.await_index(number, base.now(), reads);
+        let number = consensus.read();
+        self.reads.await_index(number, clock.now(), reads);
     }
 
     /// These requests got their read index.
@@ -339,38 +364,50 @@ impl Requests {
         self.reads.confirm(confirmed);
     }
 
-    /// Runs the reads whose index is applied. Returns the connections whose backup may start now.
-    pub(crate) fn run_confirmed_reads(&mut self, base: &mut Base) -> Vec<ConnectionId> {
+    /// Runs the reads whose index is applied. Returns the connections whose backup may start now. The
+    /// machine changes only in that it numbers the reads for the worker.
+    pub(crate) fn run_confirmed_reads(
+        &mut self,
+        applied: u64,
+        machine: &mut Machine,
+        actions: &mut Actions,
+    ) -> Vec<ConnectionId> {
         let mut backups = Vec::new();
-        while let Some(reads) = self.reads.take_confirmed(base.consensus.applied_index()) {
+        while let Some(reads) = self.reads.take_confirmed(applied) {
             for Read { connection, kind } in reads {
                 match kind {
-                    ReadKind::Call(call) => self.answer_read(connection, call, base),
+                    ReadKind::Call(call) => self.answer_read(connection, call, machine, actions),
                     ReadKind::KeepAlive(session) => {
                         self.connections.discharge(connection, 0);
-                        let is_open = base.machine.state().sessions.contains(session);
+                        let is_open = machine.state().sessions.contains(session);
                         let answer =
                             if is_open { Answer::Alive(session) } else { Answer::Expired(session) };
-                        base.answer(connection, answer);
+                        actions.answer(connection, answer);
                     }
                     ReadKind::Backup => backups.push(connection),
                 }
             }
         }
-        let calls = self.reads.take_hosted(&mut base.machine);
+        let calls = self.reads.take_hosted(machine);
         if !calls.is_empty() {
-            let (time_ms, version) = (base.machine.state().time_ms, base.view().version);
-            base.actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
+            let (time_ms, version) = (machine.state().time_ms, machine.state().view.version);
+            actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
         }
         backups
     }
 
     /// Runs a read on the present state, or passes it to the worker.
-    fn answer_read(&mut self, connection: ConnectionId, call: Call, base: &mut Base) {
+    fn answer_read(
+        &mut self,
+        connection: ConnectionId,
+        call: Call,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
         let Some(replies) = self.connections.replies(connection) else { return };
         let Some(call) = replies.admit(call) else { return };
-        if let Some(outcome) = base.machine.read(&call) {
-            replies.send(connection, (call.sequence, outcome), &mut base.actions);
+        if let Some(outcome) = machine.read(&call) {
+            replies.send(connection, (call.sequence, outcome), actions);
             self.connections.discharge(connection, call.arguments.len());
         } else if let Some(call) = replies.admit_to_worker(call) {
             self.reads.host(connection, call);
@@ -378,27 +415,43 @@ impl Requests {
     }
 
     /// The worker has returned the result of a read.
-    pub(crate) fn reply_read(&mut self, number: u64, outcome: Outcome, base: &mut Base) {
+    pub(crate) fn reply_read(
+        &mut self,
+        number: u64,
+        outcome: Outcome,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
         let Some(read) = self.reads.hosted_ended(number) else { return };
         let Some(replies) = self.connections.replies(read.connection) else { return };
         replies.hosted_ended();
-        replies.send(read.connection, (read.sequence, outcome), &mut base.actions);
+        replies.send(read.connection, (read.sequence, outcome), actions);
         self.connections.discharge(read.connection, read.bytes);
-        self.run_waiting_reads(read.connection, base);
+        self.run_waiting_reads(read.connection, machine, actions);
     }
 
     /// That connection has taken everything that was sent.
-    pub(crate) fn drained(&mut self, connection: ConnectionId, base: &mut Base) {
+    pub(crate) fn drained(
+        &mut self,
+        connection: ConnectionId,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
         if let Some(replies) = self.connections.replies(connection) {
-            replies.drained(connection, &mut base.actions);
+            replies.drained(connection, actions);
         }
-        self.run_waiting_reads(connection, base);
+        self.run_waiting_reads(connection, machine, actions);
     }
 
     /// Runs queued reads of that connection, as many as are admitted.
-    fn run_waiting_reads(&mut self, connection: ConnectionId, base: &mut Base) {
+    fn run_waiting_reads(
+        &mut self,
+        connection: ConnectionId,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
         while let Some(read) = self.connections.replies(connection).and_then(Replies::next_read) {
-            self.answer_read(connection, read, base);
+            self.answer_read(connection, read, machine, actions);
         }
     }
 
@@ -422,10 +475,10 @@ impl Requests {
     }
 
     /// Closes all connections. The clients connect to other replicas.
-    pub(crate) fn disconnect_all(&mut self, base: &mut Base) {
+    pub(crate) fn disconnect_all(&mut self, actions: &mut Actions) {
         for connection in self.connections.ids().collect::<Vec<_>>() {
             self.disconnected(connection);
-            base.actions.push(Action::Disconnect(connection));
+            actions.push(Action::Disconnect(connection));
         }
         // The worker may still answer reads. No client waits for them.
         self.reads = Reads::default();
@@ -448,8 +501,8 @@ impl Requests {
         (self.queue.len(), self.parked.len())
     }
 
-    pub(crate) fn send_to_all(&self, answer: &Answer, base: &mut Base) {
+    pub(crate) fn send_to_all(&self, answer: &Answer, actions: &mut Actions) {
         let answers = self.connections.ids().map(|id| Action::Answer(id, answer.clone()));
-        base.actions.extend(answers);
+        actions.extend(answers);
     }
 }

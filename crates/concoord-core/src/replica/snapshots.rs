@@ -39,7 +39,7 @@ use bytes::Bytes;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, SnapshotMetadata};
-use concoord_protocol::view::Change;
+use concoord_protocol::view::{Change, Member, View};
 use tracing::Level;
 
 use self::witness_log::WitnessLog;
@@ -47,9 +47,9 @@ use crate::error::RestoreError;
 use crate::format::durable::{Persist, Record, Snapshot};
 use crate::format::wal::BLOCK;
 use crate::machine::{CapturedState, State};
-use crate::raft::{Audience, SnapshotPosition};
-use crate::replica::base::Base;
-use crate::replica::events::{Action, WorkerAction};
+use crate::raft::{Audience, Consensus, SnapshotPosition};
+use crate::replica::base::Capturing;
+use crate::replica::events::{Action, Config, WorkerAction};
 
 /// Maximum concurrent backups. Further clients must try again.
 const BACKUPS_MAX: usize = 8;
@@ -172,50 +172,50 @@ impl Snapshots {
     }
 
     /// These records and this snapshot are being written to disk.
-    pub(crate) fn count(&mut self, persist: &Persist, base: &Base) {
+    pub(crate) fn count(&mut self, persist: &Persist, config: &Config) {
         self.schedule.log_bytes += log_bytes(&persist.records);
         if let Some(snapshot) = &persist.snapshot {
             self.schedule.saved(snapshot.size());
-            self.schedule.due_bytes = base.config().snapshot_bytes.max(snapshot.size());
+            self.schedule.due_bytes = config.snapshot_bytes.max(snapshot.size());
         }
     }
 
     /// This replica continues from that snapshot.
-    pub(crate) fn installed(&mut self, snapshot: &Snapshot, base: &mut Base) {
-        let position = SnapshotPosition::of(snapshot, base.view());
-        self.set_fallback(Some((position, snapshot.clone())), base);
+    pub(crate) fn installed(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
+        let position = SnapshotPosition::of(snapshot, parts.view());
+        self.set_fallback(Some((position, snapshot.clone())), parts);
         self.discard();
         self.failure = None;
     }
 
     /// A witness continues from that membership-only snapshot, from the leader or from the disk.
+    /// Returns the view in it.
     pub(crate) fn installed_by_witness(
         &mut self,
         snapshot: &Snapshot,
-        base: &mut Base,
-    ) -> Result<(), RestoreError> {
-        self.witness_log.restore(snapshot, base)
+    ) -> Result<View, RestoreError> {
+        self.witness_log.restore(snapshot)
     }
 
     /// The members have changed, by the entry at that index.
-    pub(crate) fn members_changed(&mut self, index: u64, change: &Change, base: &Base) {
-        self.witness_log.record(index, change, base);
+    pub(crate) fn members_changed(&mut self, index: u64, change: &Change, me: &Member) {
+        self.witness_log.record(index, change, me);
     }
 
     /// This replica continues alone. The log does not contain this change, so a replica that
     /// started from an earlier snapshot would miss it.
-    pub(crate) fn went_solo(&mut self, base: &mut Base) {
-        self.set_fallback(None, base);
+    pub(crate) fn went_solo(&mut self, parts: &mut Capturing<'_>) {
+        self.set_fallback(None, parts);
         self.discard();
     }
 
     /// An upgrade is committed. Replaces the snapshot on disk and the fallback snapshot: a replica
     /// that starts from one of them would need the old Python and the old packages.
-    pub(crate) fn code_changed(&mut self, base: &mut Base) {
+    pub(crate) fn code_changed(&mut self, consensus: &mut Consensus) {
         // The old worker may be killed before it has written its objects.
         if self.capture.is_some() {
             self.discard();
-            base.consensus.abandon_snapshot();
+            consensus.abandon_snapshot();
         }
         self.is_code_outdated = true;
         self.failure = None;
@@ -227,89 +227,90 @@ impl Snapshots {
     }
 
     /// Whether the pause after a failure has not ended.
-    fn is_pausing(&self, base: &Base) -> bool {
-        self.failure.as_ref().is_some_and(|failure| base.now() < failure.at + failure.pause)
+    fn is_pausing(&self, now: Duration) -> bool {
+        self.failure.as_ref().is_some_and(|failure| now < failure.at + failure.pause)
     }
 
     /// Starts a snapshot if a peer, the disk or a client needs one. `is_valid`: this replica has
     /// the same state as the others, as far as it knows. A diverged state must not spread.
-    pub(crate) fn turn(&mut self, is_valid: bool, base: &mut Base) {
-        if base.is_witness() {
-            let is_due = self.is_save_due(base);
-            if let Some(snapshot) = self.witness_log.shorten(is_due, base) {
+    pub(crate) fn turn(&mut self, is_valid: bool, parts: &mut Capturing<'_>) {
+        if parts.config.member.witness {
+            let is_due = self.is_save_due(parts);
+            if let Some(snapshot) = self.witness_log.shorten(is_due, parts.consensus) {
                 self.schedule.saved(snapshot.size());
                 self.schedule.is_saving = true;
-                base.actions.push(Action::Save(snapshot));
+                parts.actions.push(Action::Save(snapshot));
             }
             return;
         }
         // A witness needs only the members, which are ready at once.
-        if base.consensus.take_snapshot_request(Audience::Witnesses) {
-            let position = base.consensus.position();
+        if parts.consensus.take_snapshot_request(Audience::Witnesses) {
+            let position = parts.consensus.position();
             let snapshot = Snapshot {
                 index: position.index,
                 term: position.term,
-                state: witness_log::encode(base.view()),
+                state: witness_log::encode(parts.view()),
                 object: None,
             };
-            base.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
+            parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
-        let has_peer_asked = base.consensus.take_snapshot_request(Audience::Replicas);
+        let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
         // During an upgrade, snapshots for the disk and for backups wait. A peer still gets one,
         // since the quorum may need that peer.
         let is_outdated = self.is_code_outdated && !self.schedule.is_saving;
         // A backup does not wait for the pause after a failure: its client gets the reason.
-        let is_pausing = self.is_pausing(base);
-        let is_due = is_outdated || self.is_save_due(base) || self.failure.is_some();
+        let is_pausing = self.is_pausing(parts.clock.now());
+        let is_due = is_outdated || self.is_save_due(parts) || self.failure.is_some();
         let is_wanted = is_due && !is_pausing || !self.backups.is_empty();
         let is_needed =
-            has_peer_asked && !is_pausing || is_wanted && base.machine.pending_upgrade().is_none();
+            has_peer_asked && !is_pausing || is_wanted && parts.machine.pending_upgrade().is_none();
         if is_needed && is_valid && self.capture.is_none() {
             // With sets, all replicas must capture the state at the same index.
-            if self.has_sets(base) {
+            if self.has_sets(parts.machine) {
                 self.checkpoints.is_wanted = true;
             } else {
-                self.capture(base);
+                self.capture(parts);
             }
         }
         if has_peer_asked {
-            self.offer_fallback(base);
+            self.offer_fallback(parts);
         }
     }
 
     /// Whether a durable replica has logged enough to write its state.
-    fn is_save_due(&self, base: &Base) -> bool {
+    fn is_save_due(&self, parts: &Capturing<'_>) -> bool {
         // Before it is a member, its state is worth nothing.
-        base.config().member.durable
-            && base.joined_view().is_some()
+        parts.config.member.durable
+            && parts.phase.has_joined()
             && (self.schedule.log_bytes >= self.schedule.due_bytes || self.is_code_outdated)
             && !self.schedule.is_saving
     }
 
     /// Captures the state after the last applied entry.
-    fn capture(&mut self, base: &mut Base) {
-        let save = self.is_save_due(base);
-        let has_new_code = self.capture_started(save, base);
-        let position = base.consensus.begin_snapshot();
-        let state = base.machine.capture();
-        if base.machine.has_worker() {
-            let number = base.machine.next_number();
+    fn capture(&mut self, parts: &mut Capturing<'_>) {
+        debug_assert!(self.capture.is_none(), "there is one capture at a time");
+        let save = self.is_save_due(parts);
+        let has_new_code = self.capture_started(save, parts);
+        let position = parts.consensus.begin_snapshot();
+        let state = parts.machine.capture();
+        if parts.machine.has_worker() {
+            let number = parts.machine.next_number();
             self.capture = Some(Capture { number, position, state, save, has_new_code });
-            base.actions.push(Action::Worker(WorkerAction::Snapshot(number)));
+            parts.actions.push(Action::Worker(WorkerAction::Snapshot(number)));
         } else {
             // An empty object, and not none: that would be the snapshot of a witness.
             self.finish(
                 Capture { number: 0, position, state, save, has_new_code },
                 Bytes::new(),
-                base,
+                parts,
             );
         }
     }
 
     /// `save`: the capture is also for the disk. Returns [`Capture::has_new_code`].
-    fn capture_started(&mut self, save: bool, base: &Base) -> bool {
+    fn capture_started(&mut self, save: bool, parts: &Capturing<'_>) -> bool {
         self.schedule.is_saving |= save;
-        (save || !base.config().member.durable) && std::mem::take(&mut self.is_code_outdated)
+        (save || !parts.config.member.durable) && std::mem::take(&mut self.is_code_outdated)
     }
 
     /// The worker has written its objects, or failed to. The server may have requested that itself.
@@ -317,36 +318,42 @@ impl Snapshots {
         &mut self,
         number: u64,
         result: Result<Bytes, ExternalError>,
-        base: &mut Base,
+        parts: &mut Capturing<'_>,
     ) {
         let last_pause = self.failure.take().map(|failure| failure.pause);
         if let Err(reason) = &result {
             let pause = last_pause.map_or(RETRY_PAUSE, |pause| RETRY_PAUSE_MAX.min(2 * pause));
-            self.failure = Some(Failure { reason: reason.clone(), at: base.now(), pause });
+            self.failure = Some(Failure { reason: reason.clone(), at: parts.clock.now(), pause });
         }
         // The capture may have been discarded, and another one begun since.
         let capture = self.capture.take_if(|capture| capture.number == number);
         let Some(capture) = capture else { return };
         match result {
-            Ok(object) => self.finish(capture, object, base),
+            Ok(object) => self.finish(capture, object, parts),
             Err(reason) => {
-                base.consensus.abandon_snapshot();
+                parts.consensus.abandon_snapshot();
                 for Backup { connection, .. } in self.backups.drain(..) {
                     let text = format!("no snapshot of the object: {reason}");
-                    base.answer(connection, Answer::NoBackup(text));
+                    parts.actions.answer(connection, Answer::NoBackup(text));
                 }
                 if capture.save {
-                    self.handle_saved(capture.position.index, Err(reason), base);
+                    self.handle_saved(capture.position.index, Err(reason), parts);
                 } else {
-                    base.note(Level::ERROR, format!("no snapshot of the object: {reason}"));
+                    parts
+                        .actions
+                        .note(Level::ERROR, format!("no snapshot of the object: {reason}"));
                 }
             }
         }
     }
 
     /// Gives the snapshot to the disk, to clients and to peers.
-    fn finish(&mut self, capture: Capture, object: Bytes, base: &mut Base) {
+    fn finish(&mut self, capture: Capture, object: Bytes, parts: &mut Capturing<'_>) {
         let Capture { position, state, save, .. } = capture;
+        debug_assert!(
+            self.fallback.as_ref().is_none_or(|(last, _)| last.index <= position.index),
+            "a new snapshot is not older than the last one"
+        );
         let snapshot = Snapshot {
             index: position.index,
             term: position.term,
@@ -355,14 +362,14 @@ impl Snapshots {
         };
         if save {
             self.schedule.saved(snapshot.size());
-            base.actions.push(Action::Save(snapshot.clone()));
+            parts.actions.push(Action::Save(snapshot.clone()));
         }
         // A cluster that starts from a backup must not resume an upgrade.
         if state.state.upgrade.is_none() {
-            self.send_backups(&snapshot, base);
+            self.send_backups(&snapshot, parts);
         }
-        self.set_fallback(Some((position.clone(), snapshot.clone())), base);
-        self.offer(position, snapshot, base);
+        self.set_fallback(Some((position.clone(), snapshot.clone())), parts);
+        self.offer(position, snapshot, parts);
     }
 
     /// The disk has the snapshot at that index, or can't store it.
@@ -370,10 +377,10 @@ impl Snapshots {
         &mut self,
         index: u64,
         result: Result<(), ExternalError>,
-        base: &mut Base,
+        parts: &mut Capturing<'_>,
     ) {
         let schedule = &mut self.schedule;
-        let snapshot_bytes = base.config().snapshot_bytes;
+        let snapshot_bytes = parts.config.snapshot_bytes;
         schedule.is_saving = false;
         match result {
             // The next snapshot waits for at least as many bytes of log as this one has, so a large
@@ -383,24 +390,24 @@ impl Snapshots {
                 // The log keeps growing: try again soon, but not at once.
                 schedule.due_bytes = schedule.log_bytes + snapshot_bytes / 4;
                 let text = format!("the snapshot at {index} could not be saved: {reason}");
-                base.note(Level::ERROR, text);
+                parts.actions.note(Level::ERROR, text);
             }
         }
     }
 
-    fn offer(&mut self, position: SnapshotPosition, snapshot: Snapshot, base: &mut Base) {
+    fn offer(&mut self, position: SnapshotPosition, snapshot: Snapshot, parts: &mut Capturing<'_>) {
         self.peer_waits_since = None;
-        base.consensus.offer_snapshot(Audience::Replicas, position, snapshot);
+        parts.consensus.offer_snapshot(Audience::Replicas, position, snapshot);
     }
 
     /// Sends the snapshot to the clients whose backup it satisfies.
-    fn send_backups(&mut self, snapshot: &Snapshot, base: &mut Base) {
-        let view = base.view();
+    fn send_backups(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
+        let view = parts.view();
         let metadata = SnapshotMetadata {
-            class: base.machine.default_class().into(),
+            class: parts.machine.default_class().into(),
             cluster: Some(view.cluster),
             recovery_epoch: view.recovery_epoch,
-            written_ms: base.clock.wall_ms(),
+            written_ms: parts.clock.wall_ms(),
         };
         let ready = self.backups.extract_if(.., |backup| backup.index <= snapshot.index);
         for (at, Backup { connection, .. }) in ready.enumerate() {
@@ -410,7 +417,7 @@ impl Snapshots {
                 let busy = "too many backups are in progress: try again when one has ended";
                 Action::Answer(connection, Answer::NoBackup(busy.into()))
             };
-            base.actions.push(action);
+            parts.actions.push(action);
         }
     }
 }

@@ -24,6 +24,7 @@ impl Replica {
         this.snapshots.recovered(&recovered.records, recovered.snapshot.size());
         let (recovery, snapshot) = Recovery::new(recovered)?;
         this.restore(&snapshot)?;
+        this.applied_index = snapshot.index;
         // Apply the log up to the commit index that was persisted.
         for step in recovery.replayed() {
             match step {
@@ -31,7 +32,8 @@ impl Replica {
                 Replayed::Solo(view) => {
                     if view.recovery_epoch > this.base.view().recovery_epoch {
                         this.base.machine.replace_view(view);
-                        this.snapshots.set_fallback(None, &mut this.base);
+                        this.snapshots
+                            .set_fallback(None, &mut this.base.capturing(&mut this.actions));
                     }
                 }
             }
@@ -46,12 +48,12 @@ impl Replica {
         if base.is_witness() {
             base.consensus.become_witness();
         }
-        this.snapshots.keep_log(base);
+        this.snapshots.keep_log(&mut base.capturing(&mut this.actions));
         // Clients and peers of the time before the restart don't need these actions any more.
-        base.actions.retain(|action| matches!(action, Action::Worker(_)));
+        this.actions.keep_for_worker();
         this.snapshots.discard();
         base.set_phase(Phase::Joined);
-        this.membership.restarted(base);
+        this.peers.restarted(base.config());
         this.view_changed();
         this.rejoin_if_skipped_call_ran();
         Ok(this)
@@ -60,7 +62,7 @@ impl Replica {
     /// Starts a cluster whose only member is this replica. That of a founder is provisional.
     pub(super) fn bootstrap(&mut self) {
         if self.base.is_witness() {
-            self.base.stop(Err(FatalError::WitnessWithoutCluster));
+            self.stop(Err(FatalError::WitnessWithoutCluster));
             return;
         }
         // Index and term after which the log starts.
@@ -70,7 +72,7 @@ impl Replica {
         if let Some(backup) = self.base.take_backup() {
             let own = self.base.view().clone();
             if let Err(error) = self.restore(&backup) {
-                self.base.stop(Err(error.into()));
+                self.stop(Err(error.into()));
                 return;
             }
             self.base.machine.continue_backup(own, self.base.clock.wall_ms());
@@ -79,22 +81,25 @@ impl Replica {
         }
         let base = &mut self.base;
         let founders = Some(base.config().founders.clone()).filter(|it| !it.is_empty());
-        let founders = founders.map(|founders| (founders, self.membership.founding_version(base)));
+        let founders =
+            founders.map(|founders| (founders, self.peers.founding_version(base.facts())));
         base.machine.found(base.config().session_secret, base.fork(Cause::Started, 0), founders);
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
+        self.applied_index = start.0;
         // No entry contains this state, so replicas that join need it as a snapshot.
         let state = base.machine.capture().encode();
         let first = Snapshot { index: start.0, term: start.1, state, object };
         let position = SnapshotPosition::of(&first, base.view());
-        self.snapshots.set_fallback(Some((position, first.clone())), base);
+        self.snapshots
+            .set_fallback(Some((position, first.clone())), &mut base.capturing(&mut self.actions));
         if let Some(persist) = base.consensus.persist_initial_snapshot(first) {
             self.persist(persist);
         }
         self.base.set_phase(Phase::Joined);
         if !self.base.view().is_provisional() {
-            self.base.actions.push(Action::NewCluster(self.base.view().cluster));
+            self.actions.push(Action::NewCluster(self.base.view().cluster));
         }
         self.view_changed();
     }

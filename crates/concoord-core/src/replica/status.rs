@@ -16,7 +16,7 @@ impl Replica {
     /// Whether the replica is a member that has contact with a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {
-        self.base.has_serving_leader()
+        self.base.facts().has_serving_leader()
     }
 
     /// Returns the term, if this replica knows its leader.
@@ -89,7 +89,7 @@ impl Replica {
         Status {
             replica: self.base.config().member.clone(),
             class: machine.default_class().into(),
-            view: self.base.joined_view().cloned(),
+            view: self.base.facts().joined_view().cloned(),
             leader: consensus.leader(),
             term: consensus.term(),
             committed: consensus.commit_index(),
@@ -162,6 +162,6 @@ impl Replica {
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(super) fn not_ready(&self) -> Option<NotReady> {
-        self.health.not_ready(&self.base)
+        self.health.not_ready(self.base.facts())
     }
 }

@@ -49,11 +49,6 @@
 //! - A replica applies the commit before it has prepared: later steps wait for its migration. If
 //!   that fails, the replica joins again and installs the migrated state of the others.
 //!
-//! # Joining
-//!
-//! A replica that can't run the cluster's code must not become a voter. So members send the code
-//! with their welcome, and the new replica asks to join only after its worker has loaded it.
-//!
 //! # Examples
 //!
 //! `tests/golden` shows these cases message by message:
@@ -63,32 +58,21 @@
 //! - `upgrade_leader_dies.txt`: the next leader decides
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{PeerHello, Welcome};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role};
 
 use crate::format::entry::Command;
 use crate::machine::check_registered;
 use crate::peer::PeerMessage;
-use crate::raft::Envelope;
-use crate::replica::base::{Base, Phase};
+use crate::replica::base::{Actions, Facts};
 use crate::replica::events::CodeAction;
 
 #[derive(Default)]
 pub(crate) struct Upgrades {
     preparation: Option<Preparation>,
-    /// Whether the worker of this joining replica is loading the cluster's code.
-    is_loading: bool,
-    /// Whether a member with objects has welcomed this replica. That welcome contains the cluster's
-    /// code if this replica has other code.
-    is_code_compared: bool,
-    /// Whether the last member that has connected has another default class.
-    has_other_default_class: bool,
 }
 
 /// The first phase of the pending upgrade, as this replica sees it.
@@ -103,23 +87,23 @@ struct Preparation {
 
 impl Upgrades {
     /// Starts the migration if an upgrade has begun. Call it after each entry and each snapshot.
-    pub(crate) fn prepare(&mut self, base: &mut Base) {
-        let Some(migration) = base.machine.pending_upgrade() else {
+    pub(crate) fn prepare(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        let Some(migration) = facts.machine.pending_upgrade() else {
             self.preparation = None;
             return;
         };
         let id = migration.id;
         if self.preparation.as_ref().is_none_or(|preparation| preparation.id != id) {
-            let deadline = base.now().saturating_add(migration.timeout);
+            let deadline = facts.now().saturating_add(migration.timeout);
             let mut results = BTreeMap::new();
-            match check_registered(&migration.changes.embedded, base.machine.classes()) {
-                Ok(()) if migration.code != *base.machine.code() => {
-                    let prepare = CodeAction::Prepare(migration.clone(), base.view().version);
-                    base.actions.push(prepare.into());
+            match check_registered(&migration.changes.embedded, facts.machine.classes()) {
+                Ok(()) if migration.code != *facts.machine.code() => {
+                    let prepare = CodeAction::Prepare(migration.clone(), facts.view().version);
+                    actions.push(prepare.into());
                 }
                 // There is nothing to migrate.
                 checked => {
-                    results.extend([(base.id(), checked.map_err(|it| it.to_string().into()))])
+                    results.extend([(facts.id(), checked.map_err(|it| it.to_string().into()))]);
                 }
             }
             self.preparation = Some(Preparation { id, deadline, results });
@@ -128,9 +112,9 @@ impl Upgrades {
 
     /// A snapshot has replaced the hosted objects, which cancels their migration. Starts it again
     /// if the snapshot contains a pending upgrade.
-    pub(crate) fn snapshot_installed(&mut self, base: &mut Base) {
+    pub(crate) fn snapshot_installed(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         self.preparation = None;
-        self.prepare(base);
+        self.prepare(facts, actions);
     }
 
     /// Records the result of a migration, on this replica or on another one.
@@ -148,96 +132,49 @@ impl Upgrades {
     /// At a follower, reports its result to the leader. At the leader, returns the decision to
     /// propose, if there is one. A report or a proposal may be lost, so the replica calls this
     /// regularly.
-    pub(crate) fn report_or_decide(&self, base: &mut Base) -> Option<Command> {
+    pub(crate) fn report_or_decide(
+        &self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Command> {
         let preparation = self.preparation.as_ref()?;
-        if base.is_serving_leader() {
-            return Some(Command::EndUpgrade(preparation.id, preparation.decide(base)?));
+        if facts.is_serving_leader() {
+            return Some(Command::EndUpgrade(preparation.id, preparation.decide(facts)?));
         }
-        let result = preparation.results.get(&base.id())?.clone();
-        base.send(base.serving_leader()?, PeerMessage::Prepared(preparation.id, result));
+        let result = preparation.results.get(&facts.id())?.clone();
+        actions.send(facts.serving_leader()?, PeerMessage::Prepared(preparation.id, result));
         None
-    }
-
-    /// Loads the code in the welcome of a member, if this replica has no state yet.
-    pub(crate) fn handle_welcome(&mut self, welcome: &Welcome, base: &mut Base) {
-        let Welcome::Peer { member, code, .. } = welcome else { return };
-        self.is_code_compared |= !member.witness;
-        if let Some(code) = code
-            && needs_state(base)
-            && code != base.machine.code()
-        {
-            base.machine.adopt_code(Arc::clone(code));
-            let default_class = base.machine.default_class().into();
-            base.actions.push(CodeAction::Load(Arc::clone(code), default_class).into());
-            self.is_loading = true;
-        }
-    }
-
-    /// Whether this joining replica must turn that peer away until it has loaded the cluster's
-    /// code. A witness sends no code. So after a request through a witness, the leader may connect
-    /// before this replica has any.
-    pub(crate) fn lacks_code_of(&self, peer: &PeerHello, base: &Base) -> bool {
-        let differs = !peer.member.witness && peer.fingerprint != base.machine.code().fingerprint;
-        needs_state(base) && (self.is_loading || differs && !self.is_code_compared)
-    }
-
-    /// Notes the default class of a peer whose connection was accepted.
-    pub(crate) fn compare_default_class(&mut self, peer: &PeerHello, base: &Base) {
-        if peer.view_id.is_some() && !peer.member.witness {
-            self.has_other_default_class = peer.class != base.machine.default_class();
-        }
-    }
-
-    /// Whether this joining replica must ignore a message, and wait for a later snapshot. One of
-    /// version 1 does not name the default class, and a leader may still have one after the version
-    /// was raised.
-    pub(crate) fn would_misread(&self, message: &Envelope, base: &Base) -> bool {
-        self.has_other_default_class
-            && needs_state(base)
-            && message.snapshot_version() == Some(Version::V1)
-    }
-
-    pub(crate) const fn code_loaded(&mut self) {
-        self.is_loading = false;
-    }
-
-    /// Whether this replica must not ask to join yet.
-    pub(crate) const fn is_loading(&self) -> bool {
-        self.is_loading
     }
 }
 
 impl Preparation {
     /// Returns `Ok` to commit, `Err` to abort, and `None` to wait for more results.
-    fn decide(&self, base: &Base) -> Option<Result<(), UpgradeError>> {
-        let view = base.view();
+    fn decide(&self, facts: Facts<'_>) -> Option<Result<(), UpgradeError>> {
+        let view = facts.view();
         let mut awaited = None;
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
             // Don't wait for a learner without state. Its first snapshot may need a checkpoint, and
             // checkpoints wait for the end of this upgrade.
-            let lacks_state = *role == Role::Learner && base.consensus.matched(member.id) == 0;
+            let lacks_state = *role == Role::Learner && facts.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {
                     let error =
                         UpgradeError::MigrationFailed(member.address.clone(), reason.clone());
                     return Some(Err(error));
                 }
-                None if member.id == base.id() || base.is_reachable(member.id) && !lacks_state => {
+                None if member.id == facts.id()
+                    || facts.is_reachable(member.id) && !lacks_state =>
+                {
                     awaited = Some(member.address.clone());
                 }
                 Some(Ok(())) | None => {}
             }
         }
         if let Some(address) = awaited {
-            return (base.now() >= self.deadline).then_some(Err(UpgradeError::TimedOut(address)));
+            return (facts.now() >= self.deadline).then_some(Err(UpgradeError::TimedOut(address)));
         }
         let prepared = view.voters_with_objects().filter(|it| self.results.contains_key(&it.id));
         let is_majority = 2 * prepared.count() > view.voters_with_objects().count();
         Some(if is_majority { Ok(()) } else { Err(UpgradeError::NoMajority) })
     }
-}
-
-/// Whether this replica is joining, will host objects, and has installed no snapshot yet.
-fn needs_state(base: &Base) -> bool {
-    base.phase() == Phase::Joining && !base.is_witness() && base.consensus.applied_index() == 0
 }

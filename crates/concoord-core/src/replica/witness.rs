@@ -10,9 +10,9 @@
 //! win, and the witness must lead for a moment:
 //!
 //! 1. It sends its log to the replica with objects that has most of it.
-//! 2. It transfers leadership to that replica ([`transfer_leadership`]).
+//! 2. It transfers leadership to that replica ([`successor`]).
 //!
-//! Meanwhile the members act as if there was no leader ([`Base::serving_leader`]): a witness
+//! Meanwhile the members act as if there was no leader ([`Facts::serving_leader`]): a witness
 //! proposes no entries, changes no members, and answers no reads.
 //!
 //! # The log of a witness
@@ -45,24 +45,24 @@ use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
 use crate::peer::PeerMessage;
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Facts};
 use crate::replica::readiness::LeadingWitness;
 
 /// How often a witness reports that it leads because it can't transfer leadership.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the leader if it is a witness, and why no replica with objects can lead.
-pub(crate) fn leader(base: &Base) -> Option<LeadingWitness> {
-    let address = base.leading_witness()?.address.clone();
+pub(crate) fn leader(facts: Facts<'_>) -> Option<LeadingWitness> {
+    let address = facts.leading_witness()?.address.clone();
     let mut silent = Vec::new();
     let mut left_behind = Vec::new();
-    for member in base.view().voters_with_objects().filter(|member| member.id != base.id()) {
-        if !base.is_reachable(member.id) {
+    for member in facts.view().voters_with_objects().filter(|member| member.id != facts.id()) {
+        if !facts.is_reachable(member.id) {
             silent.push(member.address.clone());
             continue;
         }
         // Only the leader knows how far the others are.
-        if base.consensus.is_leader() && !can_catch_up(member.id, base) {
+        if facts.consensus.is_leader() && !can_catch_up(member.id, facts) {
             left_behind.push(member.address.clone());
         }
     }
@@ -70,46 +70,51 @@ pub(crate) fn leader(base: &Base) -> Option<LeadingWitness> {
 }
 
 /// Whether that replica can catch up from the log of this leader, without a snapshot.
-fn can_catch_up(id: ReplicaId, base: &Base) -> bool {
-    let matched = base.consensus.matched(id);
-    matched > 0 && matched >= base.consensus.start()
+fn can_catch_up(id: ReplicaId, facts: Facts<'_>) -> bool {
+    let matched = facts.consensus.matched(id);
+    matched > 0 && matched >= facts.consensus.start()
 }
 
-/// Transfers leadership from a witness to the replica with objects that has most of the log. The
-/// consensus first sends that replica the rest. `last_reminder` is when the witness last reported
-/// that it leads.
-pub(crate) fn transfer_leadership(last_reminder: &mut Option<Duration>, base: &mut Base) {
-    if !base.is_witness() || !base.consensus.is_leader() {
+/// If this replica is a witness that leads, returns the replica with objects that has most of the
+/// log. The consensus sends it the rest before it transfers leadership.
+pub(crate) fn successor(facts: Facts<'_>) -> Option<ReplicaId> {
+    if !facts.is_witness() || !facts.consensus.is_leader() {
+        return None;
+    }
+    let others = facts.view().voters_with_objects().map(|member| member.id);
+    others
+        .filter(|id| facts.is_reachable(*id) && can_catch_up(*id, facts))
+        .max_by_key(|id| facts.consensus.matched(*id))
+}
+
+/// Tells operators that this witness leads, if the transfer fails or takes long. `last_reminder` is
+/// when it last did so.
+pub(crate) fn remind(
+    last_reminder: &mut Option<Duration>,
+    facts: Facts<'_>,
+    actions: &mut Actions,
+) {
+    if !facts.is_witness() || !facts.consensus.is_leader() {
         *last_reminder = None;
         return;
     }
-    let others = base.view().voters_with_objects().map(|member| member.id);
-    let target = others
-        .filter(|id| base.is_reachable(*id) && can_catch_up(*id, base))
-        .max_by_key(|id| base.consensus.matched(*id));
-    if let Some(target) = target {
-        base.consensus.transfer(target);
-    }
-    // The transfer may fail, or take long. Tell operators if it does.
-    let now = base.now();
+    let now = facts.now();
     if *last_reminder.get_or_insert(now) + REMINDER_INTERVAL <= now {
         *last_reminder = Some(now);
-        if let Some(witness) = leader(base) {
-            base.note(Level::WARN, witness.to_string());
+        if let Some(witness) = leader(facts) {
+            actions.note(Level::WARN, witness.to_string());
         }
     }
 }
 
 /// Reports to witnesses which part of the log all replicas with objects have.
-pub(crate) fn report_replicated_index(base: &mut Base) {
-    if !base.is_established_serving_leader() {
+pub(crate) fn report_replicated_index(facts: Facts<'_>, actions: &mut Actions) {
+    if !facts.is_established_serving_leader() {
         return;
     }
-    let view = base.view();
-    let matched = view.voters_with_objects().map(|member| base.consensus.matched(member.id));
+    let view = facts.view();
+    let matched = view.voters_with_objects().map(|member| facts.consensus.matched(member.id));
     let replicated = PeerMessage::ReplicatedIndex(matched.min().unwrap_or_default());
     let witnesses = view.members.iter().filter(|(member, _)| member.witness);
-    for id in witnesses.map(|(member, _)| member.id).collect::<Vec<_>>() {
-        base.send(id, replicated.clone());
-    }
+    actions.send_to_each(witnesses.map(|(member, _)| member.id), &replicated);
 }

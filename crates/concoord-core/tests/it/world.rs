@@ -408,7 +408,7 @@ impl World {
                     self.break_stream(from, node);
                 }
             }
-            Action::Contacts => self.dial(node),
+            Action::Contacts(_) => self.dial(node),
             Action::NewCluster(_) => self.record("cluster created"),
             Action::Serving => self.nodes[node].served = true,
             Action::Stop(reason) => {

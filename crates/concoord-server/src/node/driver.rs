@@ -277,8 +277,7 @@ impl Driver {
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
         let metrics = Rc::new(Metrics::new(handle.clone()));
-        let (clients, mut peers, acceptor) = endpoint.attach(&handle, &inbox, &metrics)?;
-        peers.follow(&replica.borrow().contacts());
+        let (clients, peers, acceptor) = endpoint.attach(&handle, &inbox, &metrics)?;
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
         Ok(Self {
@@ -441,7 +440,7 @@ impl Driver {
                 self.crash_record.borrow_mut().examine(&action, step_of);
                 self.workers.request(action);
             }
-            Action::Contacts => self.peers.follow(&self.replica.borrow().contacts()),
+            Action::Contacts(contacts) => self.peers.follow(&contacts),
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot);
             }

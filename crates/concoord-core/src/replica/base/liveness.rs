@@ -19,14 +19,9 @@ use std::time::Duration;
 use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::view::{Member, Process, ReplicaId, View};
 
-use crate::peer::HealthProblem;
-
 /// A restarted service or a changed route may refuse some connections, too.
 const REFUSALS_MIN: u32 = 5;
 const REFUSALS_TIME_MIN: Duration = Duration::from_secs(1);
-
-/// How long a reported problem of a member counts. The member repeats the report.
-const PROBLEM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Processes that are recorded for one member. A member that had more is never proven dead.
 const PROCESSES_MAX: usize = 64;
@@ -47,8 +42,6 @@ pub(crate) struct Liveness {
     refusals: BTreeMap<ReplicaId, Refusals>,
     /// Members that are proven dead by refused connections.
     refused: BTreeSet<ReplicaId>,
-    /// The problems that members have reported, with the time.
-    problems: BTreeMap<ReplicaId, (HealthProblem, Duration)>,
     /// When this replica last had contact with a leader.
     last_leader_contact: Duration,
 }
@@ -108,7 +101,6 @@ impl Liveness {
         self.met.retain(is_member);
         self.refusals.retain(|id, _| is_member(id));
         self.refused.retain(is_member);
-        self.problems.retain(|id, _| is_member(id));
     }
 
     /// Records what a peer has said about itself in a handshake.
@@ -193,17 +185,6 @@ impl Liveness {
             && since + REFUSALS_TIME_MIN <= now
             && !own.is_some_and(|own| self.is_watched(id, own))
             && self.refused.insert(id)
-    }
-
-    /// A member reports a problem.
-    pub(crate) fn set_problem(&mut self, id: ReplicaId, problem: HealthProblem, now: Duration) {
-        self.problems.insert(id, (problem, now));
-    }
-
-    /// Returns the problem that this member has reported recently.
-    pub(crate) fn problem_of(&self, id: ReplicaId, now: Duration) -> Option<HealthProblem> {
-        let (problem, reported_at) = self.problems.get(&id)?;
-        (*reported_at + PROBLEM_TIMEOUT > now).then_some(*problem)
     }
 
     pub(crate) const fn set_leader_contact(&mut self, now: Duration) {

@@ -27,7 +27,7 @@ use concoord_protocol::view::{ReplicaId, View};
 use crate::format::entry::StepId;
 use crate::machine::Machine;
 use crate::machine::session::CallStatus;
-use crate::replica::base::Base;
+use crate::replica::base::Facts;
 
 /// How long a replica waits for the log to skip a call that another replica says has run.
 const RAN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,27 +88,27 @@ impl Crashes {
         &mut self,
         by: ReplicaId,
         call: StepId,
-        base: &Base,
+        facts: Facts<'_>,
     ) -> Option<CrashVerdict> {
-        let me = base.id();
-        if matches!(base.machine.call_status(call), CallStatus::Ran | CallStatus::Deleted) {
+        let me = facts.id();
+        if matches!(facts.machine.call_status(call), CallStatus::Ran | CallStatus::Deleted) {
             return (by != me).then_some(CrashVerdict::Ran);
         }
         // Witnesses run no calls.
         let voters: Vec<ReplicaId> =
-            base.view().voters_with_objects().map(|voter| voter.id).collect();
+            facts.view().voters_with_objects().map(|voter| voter.id).collect();
         if !voters.contains(&by) {
             return None;
         }
         self.reports.insert(by, call);
-        if !base.is_serving_leader() {
+        if !facts.is_serving_leader() {
             return None;
         }
         let mut crashed = 0;
         for id in &voters {
             if self.reports.get(id) == Some(&call) {
                 crashed += 1;
-            } else if *id == me || !base.is_silent(*id) {
+            } else if *id == me || !facts.is_silent(*id) {
                 // A replica that can answer may have run the call.
                 return None;
             }
@@ -122,9 +122,9 @@ impl Crashes {
 
     /// Another replica has run the call. Returns whether this replica must install its state, since
     /// the call crashes the worker here.
-    pub(super) fn ran_elsewhere(&mut self, call: StepId, base: &Base) -> bool {
-        let stuck = self.stuck.and_then(|number| base.machine.steps().id_of(number));
-        let now = base.now();
+    pub(super) fn ran_elsewhere(&mut self, call: StepId, facts: Facts<'_>) -> bool {
+        let stuck = self.stuck.and_then(|number| facts.machine.steps().id_of(number));
+        let now = facts.now();
         let since = *self.ran_since.get_or_insert(now);
         // Replicas that have forgotten the call send the same, also if the log is about to skip it.
         stuck == Some(call) && since + RAN_TIMEOUT <= now

@@ -5,12 +5,12 @@
 use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
 use tracing::Level;
 
-use super::Remedy;
+use super::RecoveryAction;
 use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
 use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, PeerMessage};
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Facts};
 use crate::replica::readiness::Problem;
 
 #[derive(Default)]
@@ -50,41 +50,45 @@ impl Divergence {
     }
 
     /// At each tick: asks other replicas for their digests, or answers the leader.
-    pub(super) fn tick(&mut self, base: &mut Base) -> Option<Remedy> {
+    pub(super) fn tick(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
         // Only answers of hosted objects are compared.
-        if !base.machine.has_worker() || base.joined_view().is_none() {
+        if !facts.machine.has_worker() || facts.joined_view().is_none() {
             return None;
         }
-        let now = base.now();
-        let progress = worker_progress(base);
-        let sent = if self.judges(base) {
-            self.check.ask((base.id(), now), progress, || replicas(base.view()))
+        let now = facts.now();
+        let progress = worker_progress(facts);
+        let sent = if self.judges(facts) {
+            self.check.ask((facts.id(), now), progress, || replicas(facts.view()))
         } else {
             self.check.answer(progress).into_iter().collect()
         };
-        let remedy = self.send(sent, base);
+        let recovery = self.send(sent, facts, actions);
         if let Some((reference, first)) = self.check.report(now) {
-            self.report(reference, first, base);
+            self.report(reference, first, facts, actions);
         }
-        remedy
+        recovery
     }
 
     /// Whether this replica compares the digests of all others. A diverged leader does not: with two
     /// voters, its own digest would be the reference.
-    fn judges(&self, base: &Base) -> bool {
-        base.is_established_serving_leader() && !self.has_diverged()
+    fn judges(&self, facts: Facts<'_>) -> bool {
+        facts.is_established_serving_leader() && !self.has_diverged()
     }
 
     /// The members have changed. If this replica has diverged and all others with objects are gone,
     /// its objects are the only copy, so it serves them again.
-    pub(super) fn set_members(&mut self, view: &View, base: &mut Base) {
-        let mut others = view.voters_with_objects().filter(|voter| voter.id != base.id());
-        if self.has_diverged() && others.next().is_none() && view.member(base.id()).is_some() {
+    pub(super) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
+        let mut others = view.voters_with_objects().filter(|voter| voter.id != me);
+        if self.has_diverged() && others.next().is_none() && view.member(me).is_some() {
             self.check.forget_difference();
             self.first_difference.clear();
             let text = "the objects of this replica had diverged, but the others are gone: it serves \
                         calls again";
-            base.note(Level::WARN, text);
+            actions.note(Level::WARN, text);
         }
     }
 
@@ -93,25 +97,26 @@ impl Divergence {
         &mut self,
         from: ReplicaId,
         message: DivergenceMessage,
-        base: &mut Base,
-    ) -> Option<Remedy> {
-        let progress = worker_progress(base);
-        let is_from_leader = base.consensus.leader() == Some(from);
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let progress = worker_progress(facts);
+        let is_from_leader = facts.consensus.leader() == Some(from);
         match message {
             DivergenceMessage::Ask { index, verified_index } if is_from_leader => {
                 self.check.handle_question(from, index, verified_index);
             }
-            DivergenceMessage::Digest { index, digest } if self.judges(base) => {
-                let replicas = replicas(base.view());
-                let sent = self.check.compare(base.id(), from, (index, digest), &replicas);
-                return self.send(sent, base);
+            DivergenceMessage::Digest { index, digest } if self.judges(facts) => {
+                let replicas = replicas(facts.view());
+                let sent = self.check.compare(facts.id(), from, (index, digest), &replicas);
+                return self.send(sent, facts, actions);
             }
             DivergenceMessage::Diverged(reference) if is_from_leader => {
-                return self.diverge(reference, base);
+                return self.diverge(reference, facts, actions);
             }
             DivergenceMessage::List => {
                 let list = self.check.list(progress);
-                return self.send(vec![(from, list)], base);
+                return self.send(vec![(from, list)], facts, actions);
             }
             DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
             // The sender or this replica no longer leads.
@@ -126,42 +131,54 @@ impl Divergence {
     fn send(
         &mut self,
         messages: Vec<(ReplicaId, DivergenceMessage)>,
-        base: &mut Base,
-    ) -> Option<Remedy> {
-        let ViewId { recovery_epoch, fork, .. } = base.view().id();
-        let mut remedy = None;
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let ViewId { recovery_epoch, fork, .. } = facts.view().id();
+        let mut recovery = None;
         for (to, message) in messages {
             if let DivergenceMessage::Diverged(reference) = message
-                && to == base.id()
+                && to == facts.id()
             {
-                remedy = self.diverge(reference, base);
+                recovery = self.diverge(reference, facts, actions);
             } else {
-                base.send(to, PeerMessage::Divergence(recovery_epoch, fork, message));
+                actions.send(to, PeerMessage::Divergence(recovery_epoch, fork, message));
             }
         }
-        remedy
+        recovery
     }
 
     /// This replica has diverged from `reference`: it asks that one for its answers.
-    fn diverge(&mut self, reference: ReplicaId, base: &mut Base) -> Option<Remedy> {
-        if !self.check.diverge(reference, base.now()) {
+    fn diverge(
+        &mut self,
+        reference: ReplicaId,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        if !self.check.diverge(reference, facts.now()) {
             return None;
         }
-        let ViewId { recovery_epoch, fork, .. } = base.view().id();
+        let ViewId { recovery_epoch, fork, .. } = facts.view().id();
         let list = DivergenceMessage::List;
-        base.send(reference, PeerMessage::Divergence(recovery_epoch, fork, list));
-        Some(Remedy::StopServing)
+        actions.send(reference, PeerMessage::Divergence(recovery_epoch, fork, list));
+        Some(RecoveryAction::StopServing)
     }
 
-    fn report(&mut self, reference: ReplicaId, first: FirstDifference, base: &mut Base) {
+    fn report(
+        &mut self,
+        reference: ReplicaId,
+        first: FirstDifference,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
         self.first_difference = match first {
             FirstDifference::Step(index, step) => {
-                format!(" at entry {index}, {}", describe_step(index, step, base))
+                format!(" at entry {index}, {}", describe_step(index, step, facts))
             }
             FirstDifference::Before(index) => format!(" at entry {index} or before"),
             FirstDifference::Unknown => String::new(),
         };
-        let compared_with = match base.view().member(reference) {
+        let compared_with = match facts.view().member(reference) {
             Some(member) => format!(" (compared with {})", member.address),
             // It was removed in the meantime.
             None => String::new(),
@@ -171,21 +188,21 @@ impl Divergence {
              them",
             Problem::Diverged(self.first_difference.clone()),
         );
-        base.note(Level::ERROR, text);
+        actions.note(Level::ERROR, text);
     }
 }
 
-fn worker_progress(base: &Base) -> WorkerProgress {
-    let index = base.machine.steps().finished(base.consensus.applied_index());
-    WorkerProgress { index, digest: base.machine.state().answers }
+fn worker_progress(facts: Facts<'_>) -> WorkerProgress {
+    let index = facts.machine.steps().finished(facts.consensus.applied_index());
+    WorkerProgress { index, digest: facts.machine.state().answers }
 }
 
 /// Names the call of that step, if the log still has it.
-fn describe_step(index: u64, step: StepId, base: &Base) -> String {
+fn describe_step(index: u64, step: StepId, facts: Facts<'_>) -> String {
     let StepId::Call(step) = step else {
         return "the end of a session, a timer or a removal".into();
     };
-    let entry = base.consensus.entry(index).and_then(|data| unpack(data).ok());
+    let entry = facts.consensus.entry(index).and_then(|data| unpack(data).ok());
     let commands = entry.map(|(_, commands)| commands).unwrap_or_default();
     let called = commands.into_iter().find_map(|command| {
         let Command::Call(call) = command else { return None };
@@ -194,7 +211,7 @@ fn describe_step(index: u64, step: StepId, base: &Base) -> String {
     called.map_or_else(
         || format!("call {} of session {}", step.sequence, step.session),
         |call| {
-            let interface = base.machine.interface_of(&call.object.class);
+            let interface = facts.machine.interface_of(&call.object.class);
             let class = interface.map_or(&call.object.class, |interface| &interface.class);
             format!("a call of {class}.{}", call.method)
         },

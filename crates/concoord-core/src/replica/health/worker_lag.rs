@@ -6,7 +6,7 @@ use std::time::Duration;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::view::ReplicaId;
 
-use crate::replica::base::Base;
+use crate::replica::base::Facts;
 
 #[derive(Default)]
 pub(super) struct WorkerLag {
@@ -84,22 +84,22 @@ impl WorkerLag {
     }
 
     /// Measures the progress of the worker. `oldest_read` is its first unfinished read.
-    pub(super) fn measure(&mut self, oldest_read: Option<u64>, base: &Base) {
-        let (undone, last) = base.machine.steps().numbers();
+    pub(super) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
+        let (undone, last) = facts.machine.steps().numbers();
         let first = undone.into_iter().chain(oldest_read).min();
         let marks = &mut self.marks;
         while marks.front().is_some_and(|(number, _)| first.is_none_or(|first| *number < first)) {
             marks.pop_front();
         }
         if first.is_some() && marks.back().is_none_or(|(number, _)| *number < last) {
-            marks.push_back((last, base.now()));
+            marks.push_back((last, facts.now()));
         }
     }
 
     /// Returns the time by which the worker lags too far behind the log. The limit leaves time to
     /// find a call that crashes it.
-    pub(super) fn lag(&self, base: &Base) -> Option<Duration> {
-        let taken = base.now().saturating_sub(self.since()?);
-        (taken > base.config().worker_timeout).then_some(taken)
+    pub(super) fn lag(&self, facts: Facts<'_>) -> Option<Duration> {
+        let taken = facts.now().saturating_sub(self.since()?);
+        (taken > facts.config.worker_timeout).then_some(taken)
     }
 }

@@ -21,7 +21,8 @@ use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
 use concoord_protocol::message::{AdminRequest, AdminResponse, MemberSelector, Welcome};
 use concoord_protocol::view::{Member, Role, View};
 
-use crate::replica::base::Base;
+use crate::replica::base::Facts;
+use crate::replica::events::Config;
 use crate::replica::readiness::{NotReady, text};
 
 /// After this many refused connections, no replica is at the address to be added.
@@ -59,8 +60,8 @@ pub(super) enum RequestProgress {
 impl OpenRequest {
     /// Starts a request: looks up the member by its id or address. Returns the response if there is
     /// nothing to wait for.
-    pub(super) fn new(request: &AdminRequest, base: &Base) -> Result<Self, AdminResponse> {
-        let view = base.view();
+    pub(super) fn new(request: &AdminRequest, facts: Facts<'_>) -> Result<Self, AdminResponse> {
+        let view = facts.view();
         // Name the member by its id: another replica may get the address before the request ends.
         let (request, address) = match request {
             AdminRequest::Remove(who) => {
@@ -81,12 +82,12 @@ impl OpenRequest {
                 return Err(AdminResponse::Refused(text));
             }
             AdminRequest::Add(address) => (request.clone(), address),
-            AdminRequest::ForceSolo => (request.clone(), &base.config().member.address),
+            AdminRequest::ForceSolo => (request.clone(), &facts.config.member.address),
         };
         Ok(Self {
             request,
             name: address.to_string(),
-            since: base.now(),
+            since: facts.now(),
             may_take_effect: false,
             last_status: String::new(),
             welcome: None,
@@ -96,28 +97,32 @@ impl OpenRequest {
     }
 
     /// Checks whether the view contains the change.
-    pub(super) fn progress(&self, not_ready: Option<&NotReady>, base: &Base) -> RequestProgress {
+    pub(super) fn progress(
+        &self,
+        not_ready: Option<&NotReady>,
+        facts: Facts<'_>,
+    ) -> RequestProgress {
         let name = &self.name;
         let response = match &self.request {
-            AdminRequest::Add(address) => self.check_join(address, not_ready, base),
-            AdminRequest::Remove(member) if role_of(member, base.view()).is_none() => {
+            AdminRequest::Add(address) => self.check_join(address, not_ready, facts),
+            AdminRequest::Remove(member) if role_of(member, facts.view()).is_none() => {
                 AdminResponse::Done(format!("{name} is removed"))
             }
-            AdminRequest::Promote(member) if role_of(member, base.view()) == Some(Role::Voter) => {
+            AdminRequest::Promote(member) if role_of(member, facts.view()) == Some(Role::Voter) => {
                 AdminResponse::Done(format!("{name} is a voter"))
             }
-            AdminRequest::Promote(member) if role_of(member, base.view()).is_none() => {
+            AdminRequest::Promote(member) if role_of(member, facts.view()).is_none() => {
                 AdminResponse::Refused(format!("{name} is no longer a member"))
             }
-            AdminRequest::ForceSolo if base.consensus.is_going_solo() => {
+            AdminRequest::ForceSolo if facts.consensus.is_going_solo() => {
                 AdminResponse::Waiting("waiting until the change is on the disk".into())
             }
             AdminRequest::ForceSolo => {
-                AdminResponse::Done(describe_forced_solo(base, base.view().recovery_epoch))
+                AdminResponse::Done(describe_forced_solo(facts.config, facts.view().recovery_epoch))
             }
             // The view does not contain the change yet.
             AdminRequest::Remove(_) | AdminRequest::Promote(_) => {
-                match self.missing_leader(not_ready, base) {
+                match self.missing_leader(not_ready, facts) {
                     Some(response) => response,
                     None => return RequestProgress::AskLeader,
                 }
@@ -130,9 +135,9 @@ impl OpenRequest {
         &self,
         address: &Address,
         not_ready: Option<&NotReady>,
-        base: &Base,
+        facts: Facts<'_>,
     ) -> AdminResponse {
-        let members = &base.view().members;
+        let members = &facts.view().members;
         match members.iter().find(|(member, _)| member.address == *address) {
             Some((_, Role::Voter)) => return AdminResponse::Done(format!("{address} is a voter")),
             Some((Member { learner: true, .. }, Role::Learner)) => {
@@ -145,7 +150,7 @@ impl OpenRequest {
             }
             None => {}
         }
-        if let Some(response) = self.missing_leader(not_ready, base) {
+        if let Some(response) = self.missing_leader(not_ready, facts) {
             return response;
         }
         match &self.welcome {
@@ -163,8 +168,12 @@ impl OpenRequest {
     }
 
     /// Returns the response while there is no leader; `None` if there is one.
-    fn missing_leader(&self, not_ready: Option<&NotReady>, base: &Base) -> Option<AdminResponse> {
-        if base.has_serving_leader() {
+    fn missing_leader(
+        &self,
+        not_ready: Option<&NotReady>,
+        facts: Facts<'_>,
+    ) -> Option<AdminResponse> {
+        if facts.has_serving_leader() {
             return None;
         }
         let reason = text(not_ready);
@@ -172,8 +181,8 @@ impl OpenRequest {
         if self.may_take_effect {
             return Some(AdminResponse::Waiting(reason));
         }
-        let waits_since = self.since.max(base.liveness.last_leader_contact());
-        let is_overdue = waits_since + 2 * base.config().election_timeout < base.now();
+        let waits_since = self.since.max(facts.liveness.last_leader_contact());
+        let is_overdue = waits_since + 2 * facts.config.election_timeout < facts.now();
         Some(if is_overdue {
             AdminResponse::NotNow(reason)
         } else {
@@ -200,14 +209,9 @@ fn role_of(member: &MemberSelector, view: &View) -> Option<Role> {
     }
 }
 
-/// Returns the response to a request that must wait until the replica is ready.
-pub(super) fn not_now(not_ready: Option<&NotReady>) -> AdminResponse {
-    AdminResponse::NotNow(text(not_ready))
-}
-
 /// Describes that an operator made this replica continue alone.
-pub(super) fn describe_forced_solo(base: &Base, recovery_epoch: u64) -> String {
-    let address = base.config().member.address.clone();
+pub(crate) fn describe_forced_solo(config: &Config, recovery_epoch: u64) -> String {
+    let address = &config.member.address;
     format!("an operator made {address} continue alone, in recovery epoch {recovery_epoch}")
 }
 
@@ -227,7 +231,7 @@ impl AdminRequests {
         self.0.insert(connection, open);
     }
 
-    pub(super) fn disconnected(&mut self, connection: ConnectionId) {
+    pub(super) fn remove(&mut self, connection: ConnectionId) {
         self.0.remove(&connection);
     }
 

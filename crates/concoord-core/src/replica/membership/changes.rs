@@ -9,9 +9,8 @@ use concoord_protocol::message::{AdminRequest, MemberSelector};
 use concoord_protocol::view::{Change, Member, RemovalReason, ReplicaId, Role, View};
 
 use crate::peer::HealthProblem;
-use crate::replica::base::Base;
-use crate::replica::peers::founding;
-use crate::replica::readiness::list;
+use crate::replica::base::Facts;
+use crate::replica::readiness::{ReportedProblems, list};
 
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
@@ -65,23 +64,19 @@ pub(super) enum Objection {
 }
 
 impl Changes {
-    /// A replica asks to become a member. Returns whether it is the first request.
-    pub(super) fn join(&mut self, member: Member, now: Duration) -> bool {
+    /// A replica asks to become a member.
+    pub(super) fn join(&mut self, member: Member, now: Duration) {
         // The delay of a diverged replica counts from its first request.
         if let Some(request) = self.joining.get_mut(&member.id) {
             request.last_request = now;
             // A durable replica may have been started again with other options.
             request.is_reached &= request.member.address == member.address;
             request.member = member;
-            return false;
-        }
-        let has_room = self.joining.len() < MEMBERS_MAX;
-        if has_room {
+        } else if self.joining.len() < MEMBERS_MAX {
             let request =
                 JoinRequest { member, first_request: now, last_request: now, is_reached: false };
             self.joining.insert(request.member.id, request);
         }
-        has_room
     }
 
     /// Returns the replicas that ask to become members.
@@ -148,14 +143,11 @@ impl Changes {
         self.requested.contains_key(request)
     }
 
-    /// Drops requests that are no longer repeated. Returns whether a request to join was among
-    /// them.
-    pub(super) fn expire_requests(&mut self, now: Duration) -> bool {
+    /// Drops requests that are no longer repeated.
+    pub(super) fn expire_requests(&mut self, now: Duration) {
         let oldest = now.saturating_sub(REQUEST_TIMEOUT);
         self.requested.retain(|_, repeated_at| *repeated_at >= oldest);
-        let before = self.joining.len();
         self.joining.retain(|_, request| request.last_request >= oldest);
-        self.joining.len() < before
     }
 
     /// Gives all learners a new goal: this replica has become the leader, or was paused.
@@ -164,33 +156,37 @@ impl Changes {
     }
 
     /// Returns the change that this leader must propose now, if there is one.
-    pub(super) fn next(&mut self, base: &Base) -> Option<Change> {
-        self.removal(base)
-            .or_else(|| self.promotion(base))
-            .or_else(|| update(base))
-            .or_else(|| self.addition(base))
-            .or_else(|| self.version_raise(base))
+    pub(super) fn next(&mut self, problems: &ReportedProblems, facts: Facts<'_>) -> Option<Change> {
+        self.removal(problems, facts)
+            .or_else(|| self.promotion(facts))
+            .or_else(|| update(facts))
+            .or_else(|| self.addition(facts))
+            .or_else(|| self.version_raise(facts))
     }
 
-    fn removal(&self, base: &Base) -> Option<Change> {
-        let (id, reason) = self.next_removal(base)?;
+    fn removal(&self, problems: &ReportedProblems, facts: Facts<'_>) -> Option<Change> {
+        let (id, reason) = self.next_removal(problems, facts)?;
         // The clock of this replica may be behind that of the last leader.
-        let at_ms = base.machine.state().time_ms.max(base.clock.wall_ms());
+        let at_ms = facts.machine.state().time_ms.max(facts.clock.wall_ms());
         Some(Change::Remove { id, at_ms, reason })
     }
 
     /// Returns the next member to remove, and the reason.
-    fn next_removal(&self, base: &Base) -> Option<(ReplicaId, RemovalReason)> {
-        let others = base.view().members.iter().filter(|(member, _)| member.id != base.id());
+    fn next_removal(
+        &self,
+        problems: &ReportedProblems,
+        facts: Facts<'_>,
+    ) -> Option<(ReplicaId, RemovalReason)> {
+        let others = facts.view().members.iter().filter(|(member, _)| member.id != facts.id());
         // An operator's request comes first.
         for (member, _) in others.clone() {
             let request = AdminRequest::Remove(MemberSelector::Id(member.id));
-            if self.is_requested(&request) && self.objection(&request, base).is_none() {
+            if self.is_requested(&request) && self.objection(&request, problems, facts).is_none() {
                 return Some((member.id, RemovalReason::Dismissed));
             }
         }
         for (member, role) in others {
-            if let Some(reason) = self.reason(member, *role, base) {
+            if let Some(reason) = self.reason(member, *role, problems, facts) {
                 return Some((member.id, reason));
             }
         }
@@ -199,13 +195,19 @@ impl Changes {
 
     /// Returns the reason to remove that member now, if there is one. If several apply, the order
     /// of the checks determines which one the view records.
-    fn reason(&self, member: &Member, role: Role, base: &Base) -> Option<RemovalReason> {
+    fn reason(
+        &self,
+        member: &Member,
+        role: Role,
+        problems: &ReportedProblems,
+        facts: Facts<'_>,
+    ) -> Option<RemovalReason> {
         let id = member.id;
         let is_learner = role == Role::Learner;
-        let is_diverged = base.problem_of(id) == Some(HealthProblem::Diverged);
+        let is_diverged = problems.of(id, facts.now()) == Some(HealthProblem::Diverged);
         // These members still vote, so they stay until the others can commit without them.
         if (is_diverged || self.is_leaving(id))
-            && (is_learner || has_responsive_majority_without(id, base))
+            && (is_learner || has_responsive_majority_without(id, facts))
         {
             return Some(if is_diverged { RemovalReason::Diverged } else { RemovalReason::Left });
         }
@@ -213,14 +215,14 @@ impl Changes {
         // the cluster loses no vote, and the quorum does not grow. The voters that commit the
         // removal are also a quorum after it. A dead durable member stays a member, since it may be
         // started again with its log.
-        if base.liveness.is_dead(id) && !member.durable {
+        if facts.liveness.is_dead(id) && !member.durable {
             return Some(RemovalReason::Died);
         }
-        if self.is_replaced(base.latest(member)) {
+        if self.is_replaced(facts.latest(member)) {
             return Some(RemovalReason::Replaced);
         }
-        let may_time_out = !member.durable || base.config().removes_durable;
-        if may_time_out && base.is_silent(id) && (is_learner || may_remove_silent_voter(base)) {
+        let may_time_out = !member.durable || facts.config.removes_durable;
+        if may_time_out && facts.is_silent(id) && (is_learner || may_remove_silent_voter(facts)) {
             return Some(RemovalReason::Silent);
         }
         None
@@ -237,30 +239,30 @@ impl Changes {
     /// Whether a quorum needs a voter that is leaving. The leader then proposes no more calls: that
     /// voter may have no room for them, and it must accept all earlier entries before the one that
     /// removes it.
-    pub(super) fn is_leaving_voter_needed(&self, base: &Base) -> bool {
-        let view = base.view();
+    pub(super) fn is_leaving_voter_needed(&self, facts: Facts<'_>) -> bool {
+        let view = facts.view();
         view.voters().any(|voter| self.is_leaving(voter.id))
-            && !view.has_quorum(|id| !self.is_leaving(id) && is_responsive(id, base))
+            && !view.has_quorum(|id| !self.is_leaving(id) && is_responsive(id, facts))
     }
 
     /// Promotes a learner that has caught up with the log, unless it must stay a learner.
-    fn promotion(&mut self, base: &Base) -> Option<Change> {
-        let view = base.view();
-        if view.is_provisional() && !founding::has_majority(base) {
+    fn promotion(&mut self, facts: Facts<'_>) -> Option<Change> {
+        let view = facts.view();
+        if view.is_provisional() && !has_majority_of_founders(facts) {
             return None;
         }
         // With one replica with objects, a witness as the second voter would only add a possible
         // failure.
         let is_witness_useful = view.voters_with_objects().count() >= 2;
         self.goals.retain(|id, _| view.role(*id) == Some(Role::Learner));
-        let last = base.consensus.last_index();
-        let now = base.now();
+        let last = facts.consensus.last_index();
+        let now = facts.now();
         for (member, role) in &view.members {
             if *role != Role::Learner {
                 continue;
             }
             let id = member.id;
-            let matched = base.consensus.matched(id);
+            let matched = facts.consensus.matched(id);
             let (goal, since) = *self.goals.entry(id).or_insert((last, now));
             // Nothing matches before the leader has got the first answer of the learner.
             if matched < goal || matched == 0 {
@@ -268,7 +270,7 @@ impl Changes {
             }
             let stays = member.learner || member.witness && !is_witness_useful;
             if since + CATCH_UP_MAX >= now
-                && base.heard_within(id, CATCH_UP_MAX)
+                && facts.heard_within(id, CATCH_UP_MAX)
                 && (!stays || self.is_requested(&AdminRequest::Promote(MemberSelector::Id(id))))
             {
                 if view.is_provisional() {
@@ -286,17 +288,17 @@ impl Changes {
     }
 
     /// Returns by how many entries a learner lags, if it does not keep up with the log.
-    fn lag(&self, id: ReplicaId, base: &Base) -> Option<u64> {
-        let matched = base.consensus.matched(id);
+    fn lag(&self, id: ReplicaId, facts: Facts<'_>) -> Option<u64> {
+        let matched = facts.consensus.matched(id);
         let misses_goal = self
             .goals
             .get(&id)
-            .is_some_and(|(goal, since)| matched < *goal && *since + CATCH_UP_MAX < base.now());
-        (matched == 0 || misses_goal).then(|| base.consensus.last_index() - matched)
+            .is_some_and(|(goal, since)| matched < *goal && *since + CATCH_UP_MAX < facts.now());
+        (matched == 0 || misses_goal).then(|| facts.consensus.last_index() - matched)
     }
 
-    fn addition(&self, base: &Base) -> Option<Change> {
-        let view = base.view();
+    fn addition(&self, facts: Facts<'_>) -> Option<Change> {
+        let view = facts.view();
         if view.members.len() >= MEMBERS_MAX {
             return None;
         }
@@ -306,7 +308,7 @@ impl Changes {
             if *is_reached
                 && member.versions.check(view.version).is_ok()
                 && view.member(member.id).is_none()
-                && *first_request + delay <= base.now()
+                && *first_request + delay <= facts.now()
             {
                 return Some(Change::Add(member.clone()));
             }
@@ -315,24 +317,31 @@ impl Changes {
     }
 
     /// Raises the cluster version to the highest one that all members and joining replicas support.
-    fn version_raise(&self, base: &Base) -> Option<Change> {
-        let view = base.view();
-        let mut members = view.members.iter().map(|(member, _)| base.latest(member));
+    fn version_raise(&self, facts: Facts<'_>) -> Option<Change> {
+        let view = facts.view();
+        let mut members = view.members.iter().map(|(member, _)| facts.latest(member));
         let version =
             members.clone().chain(self.joining()).map(|member| member.versions.max).min()?;
         // A silent member may be restarting with an older release.
         let is_due = version > view.version
             && !view.is_provisional()
-            && members.all(|member| is_responsive(member.id, base));
+            && members.all(|member| is_responsive(member.id, facts));
         is_due.then_some(Change::RaiseVersion(version))
     }
 
     /// Returns the reason why this leader can't carry out the request of an operator; `None` if it
     /// can.
-    pub(super) fn objection(&self, request: &AdminRequest, base: &Base) -> Option<Objection> {
+    pub(super) fn objection(
+        &self,
+        request: &AdminRequest,
+        problems: &ReportedProblems,
+        facts: Facts<'_>,
+    ) -> Option<Objection> {
         match request {
-            AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(*id, base),
-            AdminRequest::Promote(MemberSelector::Id(id)) => self.objection_to_promotion(*id, base),
+            AdminRequest::Remove(MemberSelector::Id(id)) => objection_to_removal(*id, facts),
+            AdminRequest::Promote(MemberSelector::Id(id)) => {
+                self.objection_to_promotion(*id, problems, facts)
+            }
             AdminRequest::Add(_)
             | AdminRequest::Remove(_)
             | AdminRequest::Promote(_)
@@ -340,31 +349,48 @@ impl Changes {
         }
     }
 
-    fn objection_to_promotion(&self, id: ReplicaId, base: &Base) -> Option<Objection> {
-        let address = base.view().member(id)?.address.clone();
-        if !heard_recently(id, base) {
+    fn objection_to_promotion(
+        &self,
+        id: ReplicaId,
+        problems: &ReportedProblems,
+        facts: Facts<'_>,
+    ) -> Option<Objection> {
+        let address = facts.view().member(id)?.address.clone();
+        if !heard_recently(id, facts) {
             return Some(Objection::Silent(address));
         }
-        if base.problem_of(id) == Some(HealthProblem::NoWorker) {
+        if problems.of(id, facts.now()) == Some(HealthProblem::NoWorker) {
             return Some(Objection::NoWorker(address));
         }
-        self.lag(id, base).map(|behind| Objection::Lagging { address, behind })
+        self.lag(id, facts).map(|behind| Objection::Lagging { address, behind })
     }
 }
 
 /// Updates a member that was restarted with another address, domain or release.
-fn update(base: &Base) -> Option<Change> {
-    base.view().members.iter().find_map(|(old, _)| {
-        let new = base.latest(old);
+fn update(facts: Facts<'_>) -> Option<Change> {
+    facts.view().members.iter().find_map(|(old, _)| {
+        let new = facts.latest(old);
         let differs =
             new.address != old.address || new.domain != old.domain || new.versions != old.versions;
         // The last handshake of a silent member may be older than the view.
-        (differs && is_responsive(old.id, base)).then(|| Change::Update(new.clone()))
+        (differs && is_responsive(old.id, facts)).then(|| Change::Update(new.clone()))
     })
 }
 
-fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
-    let view = base.view();
+/// Whether the creator may establish its cluster: a majority of the founders has stored its state.
+fn has_majority_of_founders(facts: Facts<'_>) -> bool {
+    let View { founders, members, .. } = facts.view();
+    let joined = founders.iter().filter(|founder| {
+        members.iter().any(|(member, _)| {
+            let has_state = facts.consensus.matched(member.id) > 0 && facts.is_reachable(member.id);
+            member.address == **founder && (member.id == facts.id() || has_state)
+        })
+    });
+    2 * joined.count() > founders.len()
+}
+
+fn objection_to_removal(id: ReplicaId, facts: Facts<'_>) -> Option<Objection> {
+    let view = facts.view();
     if view.role(id) != Some(Role::Voter) {
         return None;
     }
@@ -376,7 +402,7 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
     let mut silent = Vec::new();
     for voter in view.voters().filter(|voter| voter.id != id) {
         others += 1;
-        if !heard_recently(voter.id, base) {
+        if !heard_recently(voter.id, facts) {
             silent.push(voter.address.clone());
         }
     }
@@ -388,32 +414,32 @@ fn objection_to_removal(id: ReplicaId, base: &Base) -> Option<Objection> {
 }
 
 /// Whether that member is this replica, or has sent a message within two election timeouts.
-fn heard_recently(id: ReplicaId, base: &Base) -> bool {
-    id == base.id() || base.heard_within(id, 2 * base.config().election_timeout)
+fn heard_recently(id: ReplicaId, facts: Facts<'_>) -> bool {
+    id == facts.id() || facts.heard_within(id, 2 * facts.config.election_timeout)
 }
 
 /// Whether that member is this replica, or has sent a message within two heartbeats. The
 /// documentation of [`crate::replica::membership`] explains why this is so strict.
-fn is_responsive(id: ReplicaId, base: &Base) -> bool {
-    let just_now = 2 * base.config().heartbeat;
-    let is_contact_known = base.liveness.has_listened(base.now(), just_now);
-    id == base.id() || is_contact_known && base.heard_within(id, just_now)
+fn is_responsive(id: ReplicaId, facts: Facts<'_>) -> bool {
+    let just_now = 2 * facts.config.heartbeat;
+    let is_contact_known = facts.liveness.has_listened(facts.now(), just_now);
+    id == facts.id() || is_contact_known && facts.heard_within(id, just_now)
 }
 
 /// Whether a silent voter may be removed: there are at least three voters, and a majority is
 /// responsive.
-fn may_remove_silent_voter(base: &Base) -> bool {
-    let view = base.view();
-    view.voters().count() > 2 && view.has_quorum(|id| is_responsive(id, base))
+fn may_remove_silent_voter(facts: Facts<'_>) -> bool {
+    let view = facts.view();
+    view.voters().count() > 2 && view.has_quorum(|id| is_responsive(id, facts))
 }
 
 /// Whether the responsive voters are a majority of the voters without that member.
-fn has_responsive_majority_without(id: ReplicaId, base: &Base) -> bool {
+fn has_responsive_majority_without(id: ReplicaId, facts: Facts<'_>) -> bool {
     let mut others = 0;
     let mut responsive = 0;
-    for voter in base.view().voters().filter(|voter| voter.id != id) {
+    for voter in facts.view().voters().filter(|voter| voter.id != id) {
         others += 1;
-        responsive += usize::from(is_responsive(voter.id, base));
+        responsive += usize::from(is_responsive(voter.id, facts));
     }
     2 * responsive > others
 }

@@ -12,7 +12,7 @@ use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, RemovalReason, View};
 use tracing::Level;
 
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Facts};
 use crate::replica::readiness::MissingVoters;
 
 /// Ticks between two comparisons. Shorter events are not logged.
@@ -98,10 +98,10 @@ pub(super) struct Notices {
 
 impl Notices {
     /// Notes what has changed since the last comparison.
-    pub(super) fn tick(&mut self, base: &mut Base) {
-        if base.clock.is_every(COMPARE_TICKS) {
-            for notice in self.compare(situation(base)) {
-                base.note(notice.level(), notice.to_string());
+    pub(super) fn tick(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        if facts.clock.is_every(COMPARE_TICKS) {
+            for notice in self.compare(situation(facts)) {
+                actions.note(notice.level(), notice.to_string());
             }
         }
     }
@@ -134,24 +134,24 @@ impl Notices {
     }
 }
 
-fn situation(base: &Base) -> Situation {
-    let me = base.id();
-    let view = base.view();
-    let silence = base.config().election_timeout;
-    let leader = base.consensus.leader().filter(|id| *id == me || base.is_reachable(*id));
+fn situation(facts: Facts<'_>) -> Situation {
+    let me = facts.id();
+    let view = facts.view();
+    let silence = facts.config.election_timeout;
+    let leader = facts.consensus.leader().filter(|id| *id == me || facts.is_reachable(*id));
     // Followers exchange no messages, so all seem silent at first when the leader is lost. Report
     // missing voters only after there was time for an election.
-    let is_electing = base.liveness.last_leader_contact() + 3 * silence >= base.now();
+    let is_electing = facts.liveness.last_leader_contact() + 3 * silence >= facts.now();
     let mut situation = Situation {
         leader: leader
             .and_then(|id| view.member(id))
-            .map(|leader| (leader.address.clone(), base.consensus.term())),
-        missing: if leader.is_some() || is_electing { None } else { base.missing_voters() },
+            .map(|leader| (leader.address.clone(), facts.consensus.term())),
+        missing: if leader.is_some() || is_electing { None } else { facts.missing_voters() },
         ..Situation::default()
     };
-    if base.consensus.is_leader() {
+    if facts.consensus.is_leader() {
         for (member, _) in view.members.iter().filter(|(member, _)| member.id != me) {
-            if base.heard_within(member.id, 2 * silence) {
+            if facts.heard_within(member.id, 2 * silence) {
                 situation.heard.insert(member.address.clone());
             } else {
                 situation.silent.insert(member.address.clone());
@@ -162,9 +162,9 @@ fn situation(base: &Base) -> Situation {
 }
 
 /// Notes a change of the membership before it is applied to the view.
-pub(super) fn note_change(change: &Change, base: &mut Base) {
-    if let Some(notice) = notice_of(base.view(), change) {
-        base.note(notice.level(), notice.to_string());
+pub(super) fn note_change(change: &Change, view: &View, actions: &mut Actions) {
+    if let Some(notice) = notice_of(view, change) {
+        actions.note(notice.level(), notice.to_string());
     }
 }
 

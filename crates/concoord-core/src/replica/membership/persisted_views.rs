@@ -14,7 +14,7 @@ use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
 use crate::peer::PeerMessage;
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Facts};
 use crate::replica::events::Action;
 
 /// Recovery epoch and number of a view.
@@ -55,34 +55,38 @@ impl PersistedViews {
 
     /// The disk has confirmed all writes up to that number. Returns the removed members that may
     /// learn of their removal now.
-    pub(super) fn persisted(&mut self, number: u64, base: &mut Base) -> Vec<Member> {
+    pub(super) fn persisted(
+        &mut self,
+        number: u64,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Vec<Member> {
         if let Some((_, view)) = self.pending.take_if(|(write, _)| *write <= number) {
             self.own = view;
-            self.report(None, base);
+            self.report(None, facts, actions);
         }
         let removed = self.removed.extract_if(.., |(write, _)| *write <= number);
         removed.map(|(_, member)| member).collect()
     }
 
     /// The view has changed: reports it to the others once it is persisted.
-    pub(super) fn view_changed(&mut self, base: &mut Base) {
-        let view = base.view();
+    pub(super) fn view_changed(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        let view = facts.view();
         let number = (view.recovery_epoch, view.number);
         self.others.retain(|id, _| view.member(*id).is_some());
-        match base.consensus.latest_unpersisted() {
+        match facts.consensus.latest_unpersisted() {
             Some(write) => self.pending = Some((write, number)),
             None => {
                 self.own = number;
-                self.report(None, base);
+                self.report(None, facts, actions);
             }
         }
     }
 
     /// Reports the persisted view to one member, or to all, if it is the present one.
-    pub(super) fn report(&self, to: Option<ReplicaId>, base: &mut Base) {
-        let me = base.id();
-        let Base { machine, actions, .. } = base;
-        let view = &machine.state().view;
+    pub(super) fn report(&self, to: Option<ReplicaId>, facts: Facts<'_>, actions: &mut Actions) {
+        let me = facts.id();
+        let view = facts.view();
         let (recovery_epoch, number) = self.own;
         // The disk is still writing the present view.
         if (recovery_epoch, number) != (view.recovery_epoch, view.number) {
@@ -98,8 +102,8 @@ impl PersistedViews {
 
     /// A member was removed. Returns it if it may learn of that at once, since the removal is
     /// persisted.
-    pub(super) fn record_removal(&mut self, member: Member, base: &Base) -> Option<Member> {
-        let Some(write) = base.consensus.latest_unpersisted() else { return Some(member) };
+    pub(super) fn record_removal(&mut self, member: Member, facts: Facts<'_>) -> Option<Member> {
+        let Some(write) = facts.consensus.latest_unpersisted() else { return Some(member) };
         self.removed.push((write, member));
         None
     }

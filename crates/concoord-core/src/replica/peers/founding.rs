@@ -47,7 +47,7 @@ use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, View, ViewId};
 use tracing::Level;
 
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Exit, Facts};
 use crate::replica::readiness::list;
 
 /// How long a founder waits for all other founders, which may have data, before a majority is
@@ -66,7 +66,7 @@ const FIRST_REMINDER_TICK: u64 = 50;
 
 /// The state of a founder that has not joined a cluster.
 #[derive(Default)]
-pub(crate) struct Founding {
+pub(super) struct Founding {
     /// The last answer of each other founder, with its time.
     answers: BTreeMap<Address, (FounderAnswer, Duration)>,
     /// The highest version that each other founder has announced in its hello.
@@ -91,8 +91,8 @@ enum FounderAnswer {
 
 impl Founding {
     /// Records the answer from that address.
-    pub(crate) fn record(&mut self, from: &Address, welcome: &Welcome, base: &Base) {
-        let own_list = &base.config().founders;
+    pub(super) fn record(&mut self, from: &Address, welcome: &Welcome, facts: Facts<'_>) {
+        let own_list = &facts.config.founders;
         let answer = match welcome {
             Welcome::Empty { address, founders } if address == from && founders == own_list => {
                 FounderAnswer::Empty
@@ -107,21 +107,21 @@ impl Founding {
             Welcome::Client { .. } | Welcome::NotYet(_) => FounderAnswer::Waiting,
         };
         if own_list.contains(from) {
-            self.answers.insert(from.clone(), (answer, base.now()));
+            self.answers.insert(from.clone(), (answer, facts.now()));
         }
     }
 
     /// Records the versions of a replica that has sent a hello.
-    pub(crate) fn record_versions(&mut self, member: &Member, base: &Base) {
-        if base.config().founders.contains(&member.address) {
+    pub(super) fn record_versions(&mut self, member: &Member, facts: Facts<'_>) {
+        if facts.config.founders.contains(&member.address) {
             self.versions.insert(member.address.clone(), member.versions.max);
         }
     }
 
     /// Returns the highest version that all founders support; `None` until all have announced one.
-    pub(crate) fn common_version(&self, base: &Base) -> Option<Version> {
-        let me = &base.config().member;
-        let mut others = base.config().founders.iter().filter(|founder| **founder != me.address);
+    pub(super) fn common_version(&self, facts: Facts<'_>) -> Option<Version> {
+        let me = &facts.config.member;
+        let mut others = facts.config.founders.iter().filter(|founder| **founder != me.address);
         others
             .try_fold(me.versions.max, |version, other| {
                 Some(version.min(*self.versions.get(other)?))
@@ -129,65 +129,69 @@ impl Founding {
             .map(|version| version.max(me.versions.min))
     }
 
-    fn answer_of(&self, founder: &Address, base: &Base) -> Option<FounderAnswer> {
-        if *founder == base.config().member.address {
+    fn answer_of(&self, founder: &Address, facts: Facts<'_>) -> Option<FounderAnswer> {
+        if *founder == facts.config.member.address {
             return Some(FounderAnswer::Empty);
         }
         let (answer, at) = self.answers.get(founder)?;
-        (*at + ANSWER_TIMEOUT >= base.now()).then_some(*answer)
+        (*at + ANSWER_TIMEOUT >= facts.now()).then_some(*answer)
     }
 
     /// Whether this empty founder must create a provisional cluster now.
-    pub(crate) fn must_create(&self, base: &Base) -> bool {
-        let founders = &base.config().founders;
+    pub(super) fn must_create(&self, facts: Facts<'_>) -> bool {
+        let founders = &facts.config.founders;
         let mut empty = Vec::new();
         for founder in founders {
-            match self.answer_of(founder, base) {
+            match self.answer_of(founder, facts) {
                 Some(FounderAnswer::Empty) => empty.push(founder),
                 Some(FounderAnswer::OtherKey | FounderAnswer::KnowsCluster) => return false,
                 Some(FounderAnswer::OtherList | FounderAnswer::Waiting) | None => {}
             }
         }
-        let has_waited = base.clock.started().is_some_and(|start| start + WAIT <= base.now());
+        let has_waited = facts.clock.started().is_some_and(|start| start + WAIT <= facts.now());
         let needed = if has_waited { founders.len() / 2 + 1 } else { founders.len() };
         empty.len() >= needed
-            && (has_waited || self.common_version(base).is_some())
-            && empty.first() == Some(&&base.config().member.address)
+            && (has_waited || self.common_version(facts).is_some())
+            && empty.first() == Some(&&facts.config.member.address)
     }
 
     /// Performs the periodic work of a founder. `joins` is the cluster that it has found.
-    pub(crate) fn tick(&mut self, joins: Option<&ViewId>, base: &mut Base) {
+    pub(super) fn tick(
+        &mut self,
+        joins: Option<&ViewId>,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Exit> {
         self.ticks += 1;
         if joins.is_some_and(|view| view.creator.is_some()) {
-            self.joining_for += base.config().tick;
+            self.joining_for += facts.config.tick;
             if self.joining_for >= WAIT {
-                base.restart(
-                    Vec::new(),
-                    "the creator of the new cluster has not added this replica".into(),
-                );
+                let reason = "the creator of the new cluster has not added this replica";
+                return Some(Exit::Restart(Vec::new(), reason.into()));
             }
         } else if self.ticks % REMINDER_TICKS == FIRST_REMINDER_TICK {
-            let text = if is_empty_founder(joins, base) {
-                self.describe_missing(base)
+            let text = if is_empty_founder(joins, facts) {
+                self.describe_missing(facts)
             } else {
                 format!(
                     "waiting for the leader of the existing cluster at {}",
-                    list(&base.config().founders)
+                    list(&facts.config.founders)
                 )
             };
-            base.note(Level::INFO, text);
+            actions.note(Level::INFO, text);
         }
+        None
     }
 
-    fn describe_missing(&self, base: &Base) -> String {
-        let founders = &base.config().founders;
+    fn describe_missing(&self, facts: Facts<'_>) -> String {
+        let founders = &facts.config.founders;
         let mut text = format!(
             "waiting for a cluster to join, or for {} of the {} replicas in -b to found one",
             founders.len() / 2 + 1,
             founders.len()
         );
         for founder in founders {
-            let problem = match self.answer_of(founder, base) {
+            let problem = match self.answer_of(founder, facts) {
                 Some(FounderAnswer::Empty) => continue,
                 Some(FounderAnswer::OtherList) => {
                     "has another -b list or advertises another address"
@@ -206,33 +210,21 @@ impl Founding {
 }
 
 /// Whether this joining replica is a founder that knows of no cluster.
-pub(crate) const fn is_empty_founder(joins: Option<&ViewId>, base: &Base) -> bool {
-    joins.is_none() && base.config().bootstrap.is_empty() && !base.config().founders.is_empty()
-}
-
-/// Whether the creator may establish its cluster: a majority of the founders has stored its state.
-pub(crate) fn has_majority(base: &Base) -> bool {
-    let View { founders, members, .. } = base.view();
-    let joined = founders.iter().filter(|founder| {
-        members.iter().any(|(member, _)| {
-            let has_state = base.consensus.matched(member.id) > 0 && base.is_reachable(member.id);
-            member.address == **founder && (member.id == base.id() || has_state)
-        })
-    });
-    2 * joined.count() > founders.len()
+pub(super) const fn is_empty_founder(joins: Option<&ViewId>, facts: Facts<'_>) -> bool {
+    joins.is_none() && facts.config.bootstrap.is_empty() && !facts.config.founders.is_empty()
 }
 
 /// Whether a hello makes this replica abandon its provisional cluster.
-pub(crate) fn must_abandon(hello: &PeerHello, base: &Base) -> bool {
-    let Some(creator) = base.joined_view().and_then(View::creator) else { return false };
+pub(super) fn must_abandon(hello: &PeerHello, facts: Facts<'_>) -> bool {
+    let Some(creator) = facts.joined_view().and_then(View::creator) else { return false };
     // The log contains a promotion, so the cluster may be established.
-    if base.consensus.may_lack_committed_entries() {
+    if facts.consensus.may_lack_committed_entries() {
         return false;
     }
-    if creator.id == base.id() {
+    if creator.id == facts.id() {
         // Of two creators, the one with the lower cluster id continues.
         hello.view_id.is_some_and(|theirs| {
-            theirs.creator == Some(hello.member.id) && theirs.cluster < base.view().cluster
+            theirs.creator == Some(hello.member.id) && theirs.cluster < facts.view().cluster
         })
     } else {
         // The creator has restarted under a new id, so it no longer has the cluster's state.

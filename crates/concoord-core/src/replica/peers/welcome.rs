@@ -21,81 +21,77 @@ use tracing::Level;
 
 use super::founding::is_empty_founder;
 use crate::error::MissingClass;
-use crate::replica::base::{Base, Phase};
+use crate::replica::base::{Facts, Phase};
 use crate::replica::readiness::{NotReady, text};
 
-/// What [`check_hello`] must know besides the view.
-pub(crate) struct HelloFacts<'a> {
-    /// The cluster that this replica is joining, once a peer has named it.
-    pub(crate) joins: Option<&'a ViewId>,
-    /// The sender was removed. It must not learn of that before the removal is persisted.
-    pub(crate) is_removal_unpersisted: bool,
-    /// Why this replica answers no calls.
-    pub(crate) not_ready: Option<NotReady>,
-}
-
 /// Returns the hello for a connection of that purpose.
-pub(crate) fn hello(purpose: Purpose, base: &Base) -> PeerHello {
+pub(super) fn hello(purpose: Purpose, facts: Facts<'_>) -> PeerHello {
     PeerHello {
-        member: base.config().member.clone(),
-        view_id: base.joined_view().map(View::id),
-        class: base.machine.default_class().into(),
-        fingerprint: base.machine.code().fingerprint.clone(),
+        member: facts.config.member.clone(),
+        view_id: facts.joined_view().map(View::id),
+        class: facts.machine.default_class().into(),
+        fingerprint: facts.machine.code().fingerprint.clone(),
         purpose,
-        embedded: base.machine.classes().embedded().map(|it| it.class.clone()).collect(),
+        embedded: facts.machine.classes().embedded().map(|it| it.class.clone()).collect(),
     }
 }
 
-/// Decides whether to accept a peer.
-pub(crate) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base) -> Welcome {
-    let me = &base.config().member;
-    if let Some(refusal) = refuse_other_classes(hello, base) {
+/// Decides whether to accept a peer. `joins` is the cluster that this replica is joining, once a peer
+/// has named it. A removed peer must not learn of its removal before that is persisted.
+pub(super) fn check_hello(
+    hello: &PeerHello,
+    joins: Option<&ViewId>,
+    is_removal_unpersisted: bool,
+    facts: Facts<'_>,
+) -> Welcome {
+    let me = &facts.config.member;
+    if let Some(refusal) = refuse_other_classes(hello, facts) {
         return refusal;
     }
     if hello.member.id == me.id {
         // A name in `-b` may resolve to all replicas, including this one.
         return Welcome::NotYet("that is this replica itself".into());
     }
-    if let Some(answer) = check_founding(hello, facts.joins, base) {
+    if let Some(answer) = check_founding(hello, joins, facts) {
         return answer;
     }
-    if let Some(view) = base.joined_view()
+    if let Some(view) = facts.joined_view()
         && hello.view_id.is_none_or(|theirs| theirs.cluster == view.cluster)
         && hello.member.versions.check(view.version).is_err()
     {
         return Welcome::Unsupported(view.version);
     }
-    if base.consensus.is_going_solo() {
+    if facts.consensus.is_going_solo() {
         return Welcome::NotYet("this replica is about to continue alone".into());
     }
-    match (base.joined_view(), hello.view_id) {
-        (None, Some(theirs)) if base.phase() == Phase::Joining => {
-            match joins_other_cluster(facts.joins, &theirs) {
+    match (facts.joined_view(), hello.view_id) {
+        (None, Some(theirs)) if facts.phase == Phase::Joining => {
+            match joins_other_cluster(joins, &theirs) {
                 Some(cluster) => {
                     Welcome::Refused(format!("this replica is joining another cluster, {cluster}"))
                 }
-                None => accept(base),
+                None => accept(facts),
             }
         }
-        (None, _) => Welcome::NotYet(text(facts.not_ready)),
+        (None, _) => Welcome::NotYet(text(facts.phase.not_ready())),
         // The peer joins.
-        (Some(view), None) => accept_new_replica(hello, view, base),
+        (Some(view), None) => accept_new_replica(hello, view, facts),
         (Some(view), Some(theirs)) if theirs.is_fork_of(&view.id()) => Welcome::Refused(format!(
             "{} and {} belong to different forks of cluster {}, which can't be merged: stop \
                  the replicas of one fork, and start them again with -b to join the other",
             me.address, hello.member.address, view.cluster
         )),
         (Some(view), Some(theirs)) if view.cluster == theirs.cluster => {
-            check_member(hello, &theirs, facts.is_removal_unpersisted, view, base)
+            check_member(hello, &theirs, is_removal_unpersisted, view, facts)
         }
-        (Some(_), Some(_)) if is_untouched(base) => {
+        (Some(_), Some(_)) if is_untouched(facts) => {
             Welcome::NotYet("this replica joins the cluster that greets it".into())
         }
         (Some(view), Some(theirs)) => {
             let others = view.members.len() - 1;
             let why = if others > 0 {
                 format!("with {others} other members")
-            } else if base.machine.state().sessions.opened() > 0 {
+            } else if facts.machine.state().sessions.opened() > 0 {
                 "and clients have used it".into()
             } else {
                 "which continued alone".into()
@@ -108,28 +104,28 @@ pub(crate) fn check_hello(hello: &PeerHello, facts: HelloFacts<'_>, base: &Base)
 }
 
 /// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.
-fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Option<Welcome> {
-    let config = base.config();
+fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, facts: Facts<'_>) -> Option<Welcome> {
+    let config = facts.config;
     let me = &config.member;
-    let ours = base.joined_view().map(View::id).or_else(|| joins.copied());
+    let ours = facts.joined_view().map(View::id).or_else(|| joins.copied());
     // A view id has a creator only while its cluster is provisional.
     let must_wait = match (ours, hello.view_id) {
-        (None, None) if base.phase() == Phase::Joining && is_empty_founder(joins, base) => {
+        (None, None) if facts.phase == Phase::Joining && is_empty_founder(joins, facts) => {
             let address = me.address.clone();
             return Some(Welcome::Empty { address, founders: config.founders.clone() });
         }
         // A learner or a witness always waits, also for a cluster that is not founded yet.
-        (None, None) if base.phase() == Phase::Joining && !me.learner && !me.witness => {
+        (None, None) if facts.phase == Phase::Joining && !me.learner && !me.witness => {
             return Some(Welcome::AwaitsCluster);
         }
         (None, None) => false,
         // Only founders join a provisional cluster, and only through its creator.
         (None, Some(theirs)) => theirs.creator.is_some_and(|id| id != hello.member.id),
         (Some(ours), None) => ours.creator.is_some_and(|id| {
-            id != base.id() || !base.view().founders.contains(&hello.member.address)
+            id != facts.id() || !facts.view().founders.contains(&hello.member.address)
         }),
         (Some(ours), Some(theirs)) if ours.cluster == theirs.cluster => false,
-        (Some(ours), Some(theirs)) => match base.joined_view() {
+        (Some(ours), Some(theirs)) => match facts.joined_view() {
             // The peer must abandon its provisional cluster, and join this one.
             Some(view) if !view.is_provisional() && theirs.creator.is_some() => {
                 return Some(Welcome::Removed(view.clone()));
@@ -140,21 +136,22 @@ fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, base: &Base) -> Opt
     must_wait.then(|| Welcome::NotYet(NotReady::Founding.to_string()))
 }
 
-fn accept(base: &Base) -> Welcome {
+fn accept(facts: Facts<'_>) -> Welcome {
     Welcome::Peer {
-        member: base.config().member.clone(),
-        view: base.joined_view().cloned(),
+        member: facts.config.member.clone(),
+        view: facts.joined_view().cloned(),
         code: None,
     }
 }
 
 /// Accepts a replica that joins, and sends it the cluster's code if it needs that.
-fn accept_new_replica(hello: &PeerHello, view: &View, base: &Base) -> Welcome {
-    let code = base.machine.code();
-    let is_needed =
-        base.machine.has_worker() && !hello.member.witness && hello.fingerprint != code.fingerprint;
+fn accept_new_replica(hello: &PeerHello, view: &View, facts: Facts<'_>) -> Welcome {
+    let code = facts.machine.code();
+    let is_needed = facts.machine.has_worker()
+        && !hello.member.witness
+        && hello.fingerprint != code.fingerprint;
     Welcome::Peer {
-        member: base.config().member.clone(),
+        member: facts.config.member.clone(),
         view: Some(view.clone()),
         code: is_needed.then(|| code.clone()),
     }
@@ -167,10 +164,10 @@ fn check_member(
     theirs: &ViewId,
     is_removal_unpersisted: bool,
     view: &View,
-    base: &Base,
+    facts: Facts<'_>,
 ) -> Welcome {
     if hello.purpose == Purpose::Greet {
-        return accept(base);
+        return accept(facts);
     }
     if is_removal_unpersisted {
         return Welcome::NotYet("a change of the members is not persisted yet".into());
@@ -178,7 +175,7 @@ fn check_member(
     if is_left_behind(view, hello.member.id, theirs) {
         // A replica that was removed deletes its objects, and a witness has none that could replace
         // them.
-        if base.is_witness() {
+        if facts.is_witness() {
             return Welcome::NotYet("it was removed, as another member will confirm".into());
         }
         return Welcome::Removed(view.clone());
@@ -188,18 +185,18 @@ fn check_member(
         let reason = "this replica has an old recovery epoch and is about to join again";
         return Welcome::NotYet(reason.into());
     }
-    accept(base)
+    accept(facts)
 }
 
 /// Returns the refusal if the peer must have the same default class, or more embedded classes.
-fn refuse_other_classes(hello: &PeerHello, base: &Base) -> Option<Welcome> {
-    let class = base.machine.default_class();
-    let must_match = match (base.joined_view(), hello.view_id) {
+fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> {
+    let class = facts.machine.default_class();
+    let must_match = match (facts.joined_view(), hello.view_id) {
         // From version 2 on, a new member gets the default class with the state.
         (Some(view), None) => view.version < Version::V2 || view.is_provisional(),
-        (None, None) => !base.config().founders.is_empty(),
+        (None, None) => !facts.config.founders.is_empty(),
         // Without `-b`, a replica follows only the greeting of a cluster of its class.
-        (None, Some(_)) => base.phase() != Phase::Joining,
+        (None, Some(_)) => facts.phase != Phase::Joining,
         (Some(view), Some(theirs)) => view.cluster != theirs.cluster,
     };
     if must_match && hello.class != class {
@@ -210,53 +207,53 @@ fn refuse_other_classes(hello: &PeerHello, base: &Base) -> Option<Welcome> {
         )));
     }
     let is_joining = hello.view_id.is_none() && !hello.member.witness;
-    if !is_joining || base.joined_view().is_none() || base.is_witness() {
+    if !is_joining || facts.joined_view().is_none() || facts.is_witness() {
         return None;
     }
-    let mut needed = base.machine.catalog().embedded.iter().map(|interface| &interface.class);
+    let mut needed = facts.machine.catalog().embedded.iter().map(|interface| &interface.class);
     let missing = needed.find(|class| !hello.embedded.contains(class))?;
     Some(Welcome::Refused(MissingClass::Class(missing.clone()).to_string()))
 }
 
 /// Returns the cluster that this replica is joining, if the peer does not belong to it.
-pub(crate) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
+pub(super) fn joins_other_cluster(joins: Option<&ViewId>, theirs: &ViewId) -> Option<ClusterId> {
     let joins = joins?;
     (joins.cluster != theirs.cluster || joins.is_fork_of(theirs)).then_some(joins.cluster)
 }
 
 /// Whether a replica with that view no longer belongs to the cluster: it was removed, or has an
 /// earlier recovery epoch.
-pub(crate) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
+pub(super) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
     at.recovery_epoch < view.recovery_epoch
         || !at.is_ahead_of(&view.id()) && view.member(id).is_none()
 }
 
 /// Whether this cluster consists of this replica alone, and no client has ever used it.
-fn is_untouched(base: &Base) -> bool {
-    let view = base.view();
+fn is_untouched(facts: Facts<'_>) -> bool {
+    let view = facts.view();
     view.members.len() == 1
         && view.recovery_epoch == 0
-        && base.machine.state().sessions.opened() == 0
+        && facts.machine.state().sessions.opened() == 0
 }
 
 /// Whether this replica follows the greeting of a cluster, since it has just been started or was
 /// never used.
-pub(crate) fn follows_greeting(hello: &PeerHello, base: &Base) -> bool {
-    let is_fresh = match base.phase() {
+pub(super) fn follows_greeting(hello: &PeerHello, facts: Facts<'_>) -> bool {
+    let is_fresh = match facts.phase {
         // A replica that restores a backup starts a new cluster.
-        Phase::AwaitingGreeting { .. } => base.config().restore.is_none(),
-        Phase::Joined => is_untouched(base) && !base.view().is_provisional(),
+        Phase::AwaitingGreeting { .. } => facts.config.restore.is_none(),
+        Phase::Joined => is_untouched(facts) && !facts.view().is_provisional(),
         Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
     };
     is_fresh
-        && hello.class == base.machine.default_class()
-        && hello.member.id != base.id()
+        && hello.class == facts.machine.default_class()
+        && hello.member.id != facts.id()
         && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
 }
 
 /// Returns the log level for a refused peer. A fork of the same cluster is an error.
-pub(crate) fn refusal_level(theirs: Option<ViewId>, base: &Base) -> Level {
-    let ours = base.joined_view().map(View::id);
+pub(super) fn refusal_level(theirs: Option<ViewId>, facts: Facts<'_>) -> Level {
+    let ours = facts.joined_view().map(View::id);
     if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.is_fork_of(&theirs)) {
         Level::ERROR
     } else {

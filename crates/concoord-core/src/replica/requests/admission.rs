@@ -11,20 +11,20 @@ use concoord_protocol::operation::Operation;
 
 use super::Requests;
 use crate::machine::Machine;
-use crate::replica::base::Base;
+use crate::replica::base::Facts;
 use crate::replica::readiness::{NotReady, text};
 
 impl Requests {
     /// Answers the hello of a client.
     pub(crate) fn answer_hello(
         hello: &ClientHello,
-        base: &Base,
+        facts: Facts<'_>,
         not_ready: Option<NotReady>,
     ) -> Welcome {
-        let Some(view) = base.joined_view().filter(|view| !view.is_provisional()) else {
+        let Some(view) = facts.joined_view().filter(|view| !view.is_provisional()) else {
             return Welcome::NotYet(text(not_ready));
         };
-        let versions = base.config().member.versions;
+        let versions = facts.config.member.versions;
         let Some(version) = versions.negotiate(hello.versions) else {
             return Welcome::Refused(format!(
                 "it supports protocol version {versions}, and the client {}: install the same \
@@ -35,19 +35,19 @@ impl Requests {
         let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
         // A session may use other classes, too. So it continues if the first one was removed.
         if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
-            && let Err(refusal) = interface_for_client(wanted, &base.machine)
+            && let Err(refusal) = interface_for_client(wanted, facts.machine)
         {
             return Welcome::Refused(refusal.to_string());
         }
-        let leader = base.serving_leader().and_then(|leader| view.member(leader));
+        let leader = facts.serving_leader().and_then(|leader| view.member(leader));
         Welcome::Client {
             cluster: view.cluster,
             version,
-            replica: base.config().member.address.clone(),
+            replica: facts.config.member.address.clone(),
             leader: leader.map(|leader| leader.address.clone()),
             members: view.voters_with_objects().map(|member| member.address.clone()).collect(),
-            class: base.machine.default_class().into(),
-            session_timeout_ms: u64::try_from(base.config().session_timeout.as_millis())
+            class: facts.machine.default_class().into(),
+            session_timeout_ms: u64::try_from(facts.config.session_timeout.as_millis())
                 .unwrap_or(u64::MAX),
         }
     }

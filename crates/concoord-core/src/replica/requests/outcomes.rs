@@ -11,6 +11,7 @@ use super::connections::OverLimit;
 use super::pending::RequestKey;
 use crate::machine::session::Sessions;
 use crate::machine::{Effect, Ending};
+use crate::replica::base::Actions;
 use crate::replica::events::Action;
 
 impl Requests {
@@ -26,7 +27,7 @@ impl Requests {
         effect: Effect,
         me: ReplicaId,
         now: Duration,
-        actions: &mut Vec<Action>,
+        actions: &mut Actions,
     ) {
         match effect {
             Effect::Opened(replica, connection, result) => {
@@ -54,7 +55,7 @@ impl Requests {
     }
 
     /// Sends the reply of a call, if its client is connected to this replica.
-    fn reply(&mut self, call: CallId, outcome: Outcome, actions: &mut Vec<Action>) {
+    fn reply(&mut self, call: CallId, outcome: Outcome, actions: &mut Actions) {
         // The client may wait for the call itself, or for its cancellation. End all of them.
         let waiting = self.end_request(RequestKey::Call(call));
         let parked = self.unpark(call);
@@ -75,7 +76,7 @@ impl Requests {
 
     /// The call is parked: its reply may take any time, so it no longer counts towards the limit of
     /// open calls.
-    fn park(&mut self, call: CallId, actions: &mut Vec<Action>) {
+    fn park(&mut self, call: CallId, actions: &mut Actions) {
         let Some(connection) = self.end_request(RequestKey::Call(call)) else { return };
         self.unpark(call);
         self.parked.insert(call, connection);
@@ -91,7 +92,7 @@ impl Requests {
 
     /// Answers the request to end the session, or tells its client that it has expired. Forgets its
     /// parked calls and cancellations: they get no reply.
-    fn end_session(&mut self, session: SessionId, ending: Ending, actions: &mut Vec<Action>) {
+    fn end_session(&mut self, session: SessionId, ending: Ending, actions: &mut Actions) {
         let first = CallId { session, sequence: 0 };
         let last = CallId { session, sequence: u64::MAX };
         for (_, connection) in self.parked.extract_if(first..=last, |_, _| true) {
@@ -111,7 +112,7 @@ impl Requests {
     }
 
     /// Answers the calls whose entries a snapshot has replaced.
-    pub(crate) fn reply_from_snapshot(&mut self, sessions: &Sessions, actions: &mut Vec<Action>) {
+    pub(crate) fn reply_from_snapshot(&mut self, sessions: &Sessions, actions: &mut Actions) {
         let calls = self.pending.calls().chain(self.parked.keys().copied());
         for call in calls.collect::<Vec<_>>() {
             let CallId { session, sequence } = call;

@@ -7,9 +7,9 @@ use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
-use crate::format::entry::{Command, StepId, in_parts, pack};
+use crate::format::entry::{Command, StepId, Times, in_parts, pack};
 use crate::peer::PeerMessage;
-use crate::replica::base::Base;
+use crate::replica::base::{Leader, Proposing};
 
 /// How long a durable leader collects calls while an entry is uncommitted. It is longer than disks
 /// and network of one site take, and short compared to a round trip between continents.
@@ -17,7 +17,7 @@ const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// How many of the queued commands a leader may propose.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum Capacity {
     /// As many as the consensus takes.
     Any,
     /// Only commands to skip a call: workers wait for them. Calls stay in the queue. There they
@@ -27,53 +27,57 @@ pub(crate) enum Room {
 
 impl Requests {
     /// Proposes the queued commands, or forwards them to the leader.
-    pub(crate) fn propose(&mut self, room: Room, base: &mut Base) {
-        if base.is_serving_leader() {
-            self.propose_entries(room, base);
-        } else if let Some(leader) = base.serving_leader() {
-            for commands in in_parts(self.take_to_forward(base.now())) {
-                base.send(leader, PeerMessage::Forward(commands));
+    pub(crate) fn propose(&mut self, capacity: Capacity, parts: &mut Proposing<'_>) {
+        match parts.leader {
+            Leader::ThisReplica => self.propose_entries(capacity, parts),
+            Leader::Other(leader) => {
+                for commands in in_parts(self.take_to_forward(parts.clock.now())) {
+                    parts.actions.send(leader, PeerMessage::Forward(commands));
+                }
             }
-        } else {
-            // All open requests stay in `pending`, and are submitted again when there is a leader.
-            self.queue.clear();
-            self.leader = None;
+            Leader::Unknown => {
+                // All open requests stay in `pending`, and are submitted again when there is a leader.
+                self.queue.clear();
+                self.leader = None;
+            }
         }
     }
 
     /// Proposes the queue as few entries.
-    fn propose_entries(&mut self, room: Room, base: &mut Base) {
+    fn propose_entries(&mut self, capacity: Capacity, parts: &mut Proposing<'_>) {
         // Propose nothing while a change of the members is pending. Otherwise an entry after the
         // removal of a third voter could be committed with the vote of that one. If the leader then
         // dies, the other remaining voter continues alone, without that entry.
-        if base.consensus.is_changing() {
+        if parts.consensus.is_changing() {
             return;
         }
-        self.drop_outdated_expirations(base);
+        let state = parts.machine.state();
+        let since = parts.clock.now().saturating_sub(parts.config.session_timeout);
+        self.activity.drop_outdated_expirations(&mut self.queue, &state.sessions, since);
         // While the disks write, collect calls for one larger entry. Many small entries would each
         // cost a write on every disk.
-        if base.config().member.durable
-            && base.consensus.uncommitted() > 0
-            && room == Room::Any
-            && base.now() < self.proposed_at + BATCH_DELAY_MAX
+        if parts.config.member.durable
+            && parts.consensus.uncommitted() > 0
+            && capacity == Capacity::Any
+            && parts.clock.now() < self.proposed_at + BATCH_DELAY_MAX
             && !self.queue.fills_entry()
         {
             return;
         }
-        let times = base.entry_times();
+        let applied = Times { time_ms: state.time_ms, clock_ms: state.clock_ms };
+        let times = parts.clock.entry_times(parts.consensus.term(), applied);
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
-        if room == Room::Any {
-            let timer = base.machine.due();
-            let applied_ms = base.machine.state().clock_ms;
-            if base.clock.must_wake(timer, applied_ms, times.clock_ms) {
+        if capacity == Capacity::Any {
+            let timer = parts.machine.due();
+            if parts.clock.must_wake(timer, applied.clock_ms, times.clock_ms) {
                 self.queue.push(Command::Wake);
             }
             self.drop_abandoned();
         }
-        let most = match room {
-            Room::Any => self.queue.len(),
+        let most = match capacity {
+            Capacity::Any => self.queue.len(),
             // `enqueue_skip` puts them at the front.
-            Room::Skips => {
+            Capacity::Skips => {
                 let commands = self.queue.iter();
                 commands.take_while(|command| matches!(command, Command::Skip(..))).count()
             }
@@ -82,15 +86,15 @@ impl Requests {
         for (entry, commands) in pack(times, self.queue.iter().take(most)) {
             // The consensus refuses entries while too many are uncommitted. The rest stays in the
             // queue.
-            if !base.consensus.propose(entry) {
+            if !parts.consensus.propose(entry) {
                 break;
             }
             proposed += commands;
         }
         if proposed > 0 {
-            self.proposed_at = base.now();
+            self.proposed_at = parts.clock.now();
         }
-        let index = base.consensus.last_index();
+        let index = parts.consensus.last_index();
         let Self { queue, activity, .. } = self;
         queue.take(proposed, |command| {
             if let Command::Expire(session) = *command {

@@ -34,6 +34,7 @@ use concoord_protocol::call::{Call, ConnectionId, Outcome};
 use concoord_protocol::limits::{CONNECTION_HOSTED_READS_MAX, UNREAD_REPLY_BYTES};
 use concoord_protocol::message::Answer;
 
+use crate::replica::base::Actions;
 use crate::replica::events::Action;
 
 /// The replies of one connection.
@@ -57,7 +58,7 @@ impl Replies {
         &mut self,
         connection: ConnectionId,
         (sequence, outcome): (u64, Outcome),
-        actions: &mut Vec<Action>,
+        actions: &mut Actions,
     ) {
         if self.is_full {
             self.waiting.push_back((sequence, outcome));
@@ -73,7 +74,7 @@ impl Replies {
     }
 
     /// The connection has taken everything that was sent.
-    pub(super) fn drained(&mut self, connection: ConnectionId, actions: &mut Vec<Action>) {
+    pub(super) fn drained(&mut self, connection: ConnectionId, actions: &mut Actions) {
         self.unread = 0;
         self.is_full = false;
         // Waiting replies may fill the window again.

@@ -3,9 +3,9 @@
 //! The leader expires a session whose client has been silent for the session timeout:
 //!
 //! 1. Each replica collects the sessions whose clients were active, and reports them to the leader
-//!    ([`PeerMessage::ActiveSessions`](crate::peer::PeerMessage::ActiveSessions)).
+//!    ([`PeerMessage::ActiveSessions`]).
 //! 2. The leader records the last contact with each session. It proposes
-//!    [`Command::Expire`](crate::format::entry::Command::Expire) for silent ones.
+//!    [`Command::Expire`] for silent ones.
 //! 3. A new leader does not know these times, so it starts to count at zero.
 //!
 //! A client that gets an answer to a keep-alive relies on its session for the whole timeout, from
@@ -26,10 +26,11 @@ use concoord_protocol::call::{ConnectionId, SessionId};
 use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
-use super::Requests;
+use super::proposal_queue::ProposalQueue;
 use crate::format::entry::Command;
+use crate::machine::session::Sessions;
 use crate::peer::PeerMessage;
-use crate::replica::base::Base;
+use crate::replica::base::{Actions, Facts};
 
 #[derive(Default)]
 pub(super) struct SessionActivity {
@@ -60,9 +61,12 @@ impl SessionActivity {
         self.unreported.extend(sessions);
     }
 
-    /// Takes the sessions to report to the leader.
-    pub(super) fn take_unreported(&mut self) -> Vec<SessionId> {
-        std::mem::take(&mut self.unreported).into_iter().collect()
+    /// Reports the active sessions to the leader.
+    pub(super) fn report(&mut self, leader: ReplicaId, actions: &mut Actions) {
+        if !self.unreported.is_empty() {
+            let sessions = std::mem::take(&mut self.unreported).into_iter().collect();
+            actions.send(leader, PeerMessage::ActiveSessions(sessions));
+        }
     }
 
     /// Records contact with a session, here or at another replica. Unknown sessions are ignored.
@@ -109,24 +113,53 @@ impl SessionActivity {
         self.contested_index = self.expiring.values().copied().fold(self.contested_index, u64::max);
     }
 
-    /// Whether the last contact with that session was before `since`.
-    pub(super) fn is_silent(&self, session: SessionId, since: Duration) -> bool {
-        self.last_contact.get(&session).is_none_or(|last_contact| *last_contact < since)
-    }
-
-    /// At the leader: returns the sessions that have been silent since then and are not expiring.
-    /// `applied` is the last applied entry.
-    pub(super) fn silent(&mut self, since: Duration, applied: u64) -> Vec<SessionId> {
-        self.expiring.retain(|_, index| *index > applied);
+    /// At the leader: queues the expirations that are due.
+    pub(super) fn queue_expirations(
+        &mut self,
+        queue: &mut ProposalQueue,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        // The last expirations may still be in the queue.
+        if queue.has_expirations() {
+            return;
+        }
+        // The leader has recorded the activity of its own clients itself.
+        self.unreported.clear();
+        self.expiring.retain(|_, index| *index > facts.consensus.applied_index());
+        let since = facts.now().saturating_sub(facts.config.session_timeout);
         let silent = self.last_contact.iter().filter(|(session, last_contact)| {
             **last_contact < since && !self.expiring.contains_key(session)
         });
-        silent.map(|(session, _)| *session).collect()
+        queue.extend(silent.map(|(session, _)| Command::Expire(*session)));
+        // A client that acknowledges no replies would fill the memory of all replicas.
+        for session in facts.machine.state().sessions.overfull() {
+            if self.expiring.contains_key(&session) {
+                continue;
+            }
+            queue.push(Command::Expire(session));
+            let text =
+                format!("session {session} expires: its client does not acknowledge replies");
+            actions.note(Level::WARN, text);
+        }
     }
 
-    /// Whether the log contains an unapplied expiration of that session.
-    pub(super) fn is_expiring(&self, session: SessionId) -> bool {
-        self.expiring.contains_key(&session)
+    /// Removes queued expirations of sessions that have been active since that time.
+    pub(super) fn drop_outdated_expirations(
+        &self,
+        queue: &mut ProposalQueue,
+        sessions: &Sessions,
+        since: Duration,
+    ) {
+        if !queue.has_expirations() {
+            return;
+        }
+        let overfull = LazyCell::new(|| sessions.overfull());
+        queue.retain_own(|command| {
+            let Command::Expire(session) = command else { return true };
+            self.last_contact.get(session).is_none_or(|last_contact| *last_contact < since)
+                || overfull.contains(session)
+        });
     }
 
     /// This leader has proposed the expiration of that session, in an entry up to `index`.
@@ -146,55 +179,4 @@ impl SessionActivity {
         self.expiring.clear();
         self.contested_index = 0;
     }
-}
-
-impl Requests {
-    pub(super) fn expire_sessions(&mut self, base: &mut Base) {
-        // The last expirations may still be in the queue.
-        if self.queue.has_expirations() {
-            return;
-        }
-        // The leader has recorded the activity of its own clients itself.
-        self.activity.take_unreported();
-        let applied = base.consensus.applied_index();
-        let silent = self.activity.silent(silent_since(base), applied);
-        self.queue.extend(silent.into_iter().map(Command::Expire));
-        // A client that acknowledges no replies would fill the memory of all replicas.
-        for session in base.machine.state().sessions.overfull() {
-            if self.activity.is_expiring(session) {
-                continue;
-            }
-            self.queue.push(Command::Expire(session));
-            let text =
-                format!("session {session} expires: its client does not acknowledge replies");
-            base.note(Level::WARN, text);
-        }
-    }
-
-    /// Removes queued expirations of sessions that have become active again.
-    pub(super) fn drop_outdated_expirations(&mut self, base: &Base) {
-        if !self.queue.has_expirations() {
-            return;
-        }
-        let since = silent_since(base);
-        let overfull = LazyCell::new(|| base.machine.state().sessions.overfull());
-        let Self { queue, activity, .. } = self;
-        queue.retain_own(|command| {
-            let Command::Expire(session) = command else { return true };
-            activity.is_silent(*session, since) || overfull.contains(session)
-        });
-    }
-
-    /// Reports the active sessions to the leader.
-    pub(super) fn report_active_sessions(&mut self, leader: ReplicaId, base: &mut Base) {
-        let sessions = self.activity.take_unreported();
-        if !sessions.is_empty() {
-            base.send(leader, PeerMessage::ActiveSessions(sessions));
-        }
-    }
-}
-
-/// Returns the earliest last contact with which a session stays open.
-fn silent_since(base: &Base) -> Duration {
-    base.now().saturating_sub(base.config().session_timeout)
 }

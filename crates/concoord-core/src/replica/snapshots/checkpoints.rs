@@ -17,8 +17,9 @@ use concoord_protocol::limits::CHECKPOINT_LOG_BYTES;
 use super::{Capture, Snapshots};
 use crate::format::durable::Snapshot;
 use crate::format::entry::Command;
-use crate::raft::SnapshotPosition;
-use crate::replica::base::Base;
+use crate::machine::Machine;
+use crate::raft::{Consensus, SnapshotPosition};
+use crate::replica::base::Capturing;
 use crate::replica::events::{Action, WorkerAction};
 
 /// A checkpoint that is not applied within this time is proposed again.
@@ -33,27 +34,29 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Snapshots {
     /// The worker found sets in its state. If it was to write a snapshot, that is of no use.
-    pub(crate) fn handle_sets_found(&mut self, number: u64, base: &mut Base) {
+    pub(crate) fn handle_sets_found(&mut self, number: u64, parts: &mut Capturing<'_>) {
         self.checkpoints.has_sets = true;
         self.checkpoints.is_wanted = true;
         if self.capture.as_ref().is_some_and(|capture| capture.number == number) {
             self.discard();
-            base.consensus.abandon_snapshot();
+            parts.consensus.abandon_snapshot();
         }
-        self.keep_log(base);
+        self.keep_log(parts);
     }
 
     /// Whether the state has contained sets, here or on the replica that it came from.
-    pub(super) fn has_sets(&self, base: &Base) -> bool {
-        base.machine.has_worker()
-            && (self.checkpoints.has_sets || base.machine.state().last_checkpoint > 0)
+    pub(super) fn has_sets(&self, machine: &Machine) -> bool {
+        machine.has_worker() && (self.checkpoints.has_sets || machine.state().last_checkpoint > 0)
     }
 
     /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
-    pub(crate) fn propose_checkpoint(&mut self, base: &Base) -> Option<Command> {
-        let now = base.now();
+    pub(crate) fn propose_checkpoint(
+        &mut self,
+        machine: &Machine,
+        now: Duration,
+    ) -> Option<Command> {
         let checkpoints = &mut self.checkpoints;
-        if !checkpoints.is_wanted || base.machine.pending_upgrade().is_some() {
+        if !checkpoints.is_wanted || machine.pending_upgrade().is_some() {
             return None;
         }
         // The last proposal may still be committed.
@@ -61,74 +64,77 @@ impl Snapshots {
             return None;
         }
         checkpoints.proposed = Some(now);
-        Some(Command::Checkpoint(base.machine.state().last_checkpoint))
+        Some(Command::Checkpoint(machine.state().last_checkpoint))
     }
 
     /// Applies the checkpoint in the entry of that index and term: the worker writes its
     /// state and reloads it.
-    pub(crate) fn apply_checkpoint(&mut self, at: (u64, u64), base: &mut Base) {
+    pub(crate) fn apply_checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
         self.checkpoints.is_wanted = false;
         self.checkpoints.proposed = None;
-        let number = base.machine.next_number();
-        let position = base.consensus.begin_snapshot_at(at, &base.machine.state().view);
+        let number = parts.machine.next_number();
+        let position = parts.consensus.begin_snapshot_at(at, &parts.machine.state().view);
         // A capture that is under way contains sets, too.
         let before = self.capture.take();
-        let save = self.is_save_due(base) || before.is_some_and(|capture| capture.save);
-        let has_new_code = self.capture_started(save, base);
-        let state = base.machine.capture();
+        let save = self.is_save_due(parts) || before.is_some_and(|capture| capture.save);
+        let has_new_code = self.capture_started(save, parts);
+        let state = parts.machine.capture();
         self.capture = Some(Capture { number, position, state, save, has_new_code });
-        base.actions.push(Action::Worker(WorkerAction::Checkpoint(number, base.view().version)));
+        parts.actions.push(Action::Worker(WorkerAction::Checkpoint(number, parts.view().version)));
     }
 
     /// Sets the snapshot that a peer gets if no newer one is ready in time.
     pub(crate) fn set_fallback(
         &mut self,
         fallback: Option<(SnapshotPosition, Snapshot)>,
-        base: &mut Base,
+        parts: &mut Capturing<'_>,
     ) {
         // Without hosted objects a new snapshot is ready at once.
-        self.fallback = if base.machine.has_worker() { fallback } else { None };
-        self.keep_log(base);
+        self.fallback = if parts.machine.has_worker() { fallback } else { None };
+        self.keep_log(parts);
     }
 
     /// Keeps the log after the fallback snapshot, for a peer that starts from it.
-    pub(crate) fn keep_log(&self, base: &mut Base) {
+    pub(crate) fn keep_log(&self, parts: &mut Capturing<'_>) {
         // Without sets, a new snapshot needs no quorum.
-        let is_needed = self.has_sets(base);
+        let is_needed = self.has_sets(parts.machine);
         let fallback = if is_needed { self.fallback.as_ref() } else { None };
-        base.consensus.keep_after(fallback.map(|(position, _)| position.index));
+        parts.consensus.keep_after(fallback.map(|(position, _)| position.index));
     }
 
     /// Returns the fallback snapshot, if the log still contains all entries after it.
-    fn usable_fallback(&self, base: &Base) -> Option<&(SnapshotPosition, Snapshot)> {
+    fn usable_fallback(&self, consensus: &Consensus) -> Option<&(SnapshotPosition, Snapshot)> {
         let fallback = self.fallback.as_ref()?;
-        base.consensus.has_log_after(fallback.0.index).then_some(fallback)
+        consensus.has_log_after(fallback.0.index).then_some(fallback)
     }
 
     /// Offers the fallback snapshot to a peer that has waited for a new one for too long.
-    pub(super) fn offer_fallback(&mut self, base: &mut Base) {
-        let now = base.now();
+    pub(super) fn offer_fallback(&mut self, parts: &mut Capturing<'_>) {
+        let now = parts.clock.now();
         let since = *self.peer_waits_since.get_or_insert(now);
         if now < since + FALLBACK_AFTER {
             return;
         }
-        if let Some((position, snapshot)) = self.usable_fallback(base).cloned() {
-            self.offer(position, snapshot, base);
+        if let Some((position, snapshot)) = self.usable_fallback(parts.consensus).cloned() {
+            self.offer(position, snapshot, parts);
         }
     }
 
     /// While there is a quorum, replaces a checkpoint that is missing or whose log has grown long.
-    pub(crate) fn renew_checkpoint(&mut self, base: &Base) {
-        if !self.has_sets(base) || !base.consensus.is_leader() || self.is_pausing(base) {
+    pub(crate) fn renew_checkpoint(&mut self, parts: &Capturing<'_>) {
+        if !self.has_sets(parts.machine)
+            || !parts.consensus.is_leader()
+            || self.is_pausing(parts.clock.now())
+        {
             return;
         }
         // The last attempt may have failed: don't stop the calls again at once.
-        let now = base.now();
+        let now = parts.clock.now();
         if self.checkpoints.renewed.is_some_and(|renewed| now < renewed + RENEW_INTERVAL) {
             return;
         }
-        let is_log_short = base.consensus.bytes() < CHECKPOINT_LOG_BYTES;
-        if self.usable_fallback(base).is_none() || !is_log_short {
+        let is_log_short = parts.consensus.bytes() < CHECKPOINT_LOG_BYTES;
+        if self.usable_fallback(parts.consensus).is_none() || !is_log_short {
             self.checkpoints.renewed = Some(now);
             self.checkpoints.is_wanted = true;
         }

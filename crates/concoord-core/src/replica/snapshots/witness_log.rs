@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use concoord_protocol::view::{Change, View};
+use concoord_protocol::view::{Change, Member, View};
 
 use crate::error::RestoreError;
 use crate::format::durable::Snapshot;
-use crate::replica::base::Base;
+use crate::raft::Consensus;
 
 #[derive(Default)]
 pub(super) struct WitnessLog {
@@ -21,12 +21,8 @@ pub(super) struct WitnessLog {
 }
 
 impl WitnessLog {
-    /// Installs a membership-only snapshot.
-    pub(super) fn restore(
-        &mut self,
-        snapshot: &Snapshot,
-        base: &mut Base,
-    ) -> Result<(), RestoreError> {
+    /// Installs a membership-only snapshot. Returns the view in it.
+    pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<View, RestoreError> {
         if snapshot.object.is_some() {
             return Err(RestoreError::ObjectsAtWitness);
         }
@@ -35,29 +31,28 @@ impl WitnessLog {
         if !view.is_valid() {
             return Err(RestoreError::ImpossibleView);
         }
-        base.machine.replace_view(view.clone());
-        self.start = Some((snapshot.index, view));
+        self.start = Some((snapshot.index, view.clone()));
         self.changes.clear();
-        Ok(())
+        Ok(view)
     }
 
     /// Records an applied change of the members, for the view at the index that the log will start
     /// after.
-    pub(super) fn record(&mut self, index: u64, change: &Change, base: &Base) {
-        if base.is_witness() && base.config().member.durable {
+    pub(super) fn record(&mut self, index: u64, change: &Change, me: &Member) {
+        if me.witness && me.durable {
             self.changes.insert(index, change.clone());
         }
     }
 
     /// Returns the snapshot that replaces the start of the log on disk, if one is due.
-    pub(super) fn shorten(&mut self, is_due: bool, base: &Base) -> Option<Snapshot> {
-        let index = base.consensus.deletable_index();
+    pub(super) fn shorten(&mut self, is_due: bool, consensus: &Consensus) -> Option<Snapshot> {
+        let index = consensus.deletable_index();
         let (at, view) = self.start.as_mut().filter(|(at, _)| is_due && index > *at)?;
         while let Some(change) = self.changes.first_entry().filter(|next| *next.key() <= index) {
             view.apply(change.remove());
         }
         *at = index;
-        let term = base.consensus.term_at(index);
+        let term = consensus.term_at(index);
         Some(Snapshot { index, term, state: encode(view), object: None })
     }
 }

@@ -342,7 +342,7 @@ impl Cluster {
                     self.break_stream(from, at);
                 }
             }
-            Action::Contacts => self.dial(at),
+            Action::Contacts(_) => self.dial(at),
             Action::Persist(persist) => self.persist(at, persist),
             Action::Save(snapshot) => self.save(at, snapshot),
             Action::Worker(action) => self.ask_worker(at, action),

@@ -1,0 +1,132 @@
+//! What a replica knows of its cluster, for those that only read it.
+
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::view::{Member, ReplicaId, View};
+
+use super::{Clock, Liveness, Phase};
+use crate::machine::Machine;
+use crate::raft::Consensus;
+use crate::replica::events::Config;
+use crate::replica::readiness::MissingVoters;
+
+/// Read access to the parts of the base.
+#[derive(Clone, Copy)]
+pub(crate) struct Facts<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) phase: Phase,
+    pub(crate) clock: &'a Clock,
+    pub(crate) consensus: &'a Consensus,
+    pub(crate) machine: &'a Machine,
+    pub(crate) liveness: &'a Liveness,
+}
+
+impl<'a> Facts<'a> {
+    /// Returns the id of this replica.
+    pub(crate) const fn id(&self) -> ReplicaId {
+        self.config.member.id
+    }
+
+    pub(crate) const fn is_witness(&self) -> bool {
+        self.config.member.witness
+    }
+
+    /// Returns the local time of the last turn.
+    pub(crate) const fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
+    /// Returns the view after the last applied entry, whether this replica is a member or not.
+    pub(crate) const fn view(&self) -> &'a View {
+        &self.machine.state().view
+    }
+
+    /// Returns the voters with objects, without this replica.
+    pub(crate) fn other_voters_with_objects(&self) -> impl Iterator<Item = ReplicaId> {
+        self.view().voters_with_objects().map(|voter| voter.id).filter(|id| *id != self.id())
+    }
+
+    /// Returns the view if this replica has joined. It may have been removed since.
+    pub(crate) const fn joined_view(&self) -> Option<&'a View> {
+        if self.phase.has_joined() { Some(self.view()) } else { None }
+    }
+
+    /// Returns the latest known address and settings of a member. After its restart they may differ
+    /// from those in the view.
+    pub(crate) fn latest(&self, member: &'a Member) -> &'a Member {
+        if member.id == self.id() {
+            return &self.config.member;
+        }
+        self.liveness.announced(member.id).unwrap_or(member)
+    }
+
+    /// Returns the leader, unless that is a witness.
+    pub(crate) fn serving_leader(&self) -> Option<ReplicaId> {
+        if self.leading_witness().is_some() { None } else { self.consensus.leader() }
+    }
+
+    /// Whether this replica is the leader, and no witness.
+    pub(crate) fn is_serving_leader(&self) -> bool {
+        self.consensus.is_leader() && !self.is_witness()
+    }
+
+    /// Whether this replica is the leader and has committed an entry of its term. Only then does it
+    /// know all committed entries.
+    pub(crate) fn is_established_serving_leader(&self) -> bool {
+        self.consensus.is_established_leader() && !self.is_witness()
+    }
+
+    /// Returns the leader if it is a witness.
+    pub(crate) fn leading_witness(&self) -> Option<&'a Member> {
+        let leader = self.consensus.leader()?;
+        self.view().member(leader).filter(|leader| leader.witness)
+    }
+
+    /// Whether this replica has contact with a leader that has objects, or is an established one.
+    pub(crate) fn has_serving_leader(&self) -> bool {
+        self.joined_view().is_some()
+            && (self.is_established_serving_leader()
+                || self
+                    .serving_leader()
+                    .is_some_and(|leader| leader != self.id() && self.is_reachable(leader)))
+    }
+
+    /// Whether a message of that member has arrived within this time.
+    pub(crate) fn heard_within(&self, id: ReplicaId, silence: Duration) -> bool {
+        self.liveness.heard_within(id, self.now(), silence)
+    }
+
+    /// Whether a message of that member has arrived within the election timeout.
+    pub(crate) fn is_reachable(&self, id: ReplicaId) -> bool {
+        self.heard_within(id, self.config.election_timeout)
+    }
+
+    /// Whether no message of that member has arrived within the dead timeout.
+    pub(crate) fn is_silent(&self, id: ReplicaId) -> bool {
+        !self.heard_within(id, self.config.dead_timeout)
+    }
+
+    /// Returns the voters that are missing for a quorum; `None` if there is one.
+    pub(crate) fn missing_voters(&self) -> Option<MissingVoters> {
+        let view = self.view();
+        if view.has_quorum(|id| id == self.id() || self.is_reachable(id)) {
+            return None;
+        }
+        let others = view.voters().filter(|voter| voter.id != self.id());
+        let silent = others.filter(|voter| !self.is_reachable(voter.id));
+        Some(MissingVoters {
+            voters: view.voters().count(),
+            silent: silent.map(|voter| voter.address.clone()).collect(),
+        })
+    }
+
+    /// Returns the members whose latest address is that one.
+    pub(super) fn members_at(&self, address: &Address) -> Vec<ReplicaId> {
+        let members = self.view().members.iter().map(|(member, _)| member);
+        members
+            .filter(|member| self.latest(member).address == *address)
+            .map(|member| member.id)
+            .collect()
+    }
+}

@@ -1,0 +1,78 @@
+//! The life cycle of a replica.
+
+use std::fmt;
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+
+use crate::error::FatalError;
+use crate::replica::events::StopReason;
+use crate::replica::readiness::NotReady;
+
+/// Where a replica is in its life cycle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Started without `-b`: before it creates a cluster, it waits for a greeting of a cluster that
+    /// it belonged to.
+    AwaitingGreeting { until: Option<Duration> },
+    /// Asks a cluster to add it. A founder may create one instead.
+    Joining,
+    /// A member, which may have been removed since.
+    Joined,
+    /// A member that asks the others to remove it. Then it joins again for this reason; without one
+    /// it stops. A durable member that stops only transfers leadership.
+    Leaving { rejoin: Option<RejoinReason> },
+    /// After an [`Exit`].
+    Stopped,
+}
+
+impl Phase {
+    /// Whether the replica has joined. It may have been removed since.
+    pub(crate) const fn has_joined(self) -> bool {
+        matches!(self, Self::Joined | Self::Leaving { .. })
+    }
+
+    /// Returns why a replica in this phase answers no calls; `None` if it has joined.
+    pub(crate) const fn not_ready(self) -> Option<NotReady> {
+        match self {
+            Self::AwaitingGreeting { .. } => Some(NotReady::Starting),
+            Self::Joining => Some(NotReady::Joining),
+            Self::Stopped => Some(NotReady::Stopping),
+            Self::Joined | Self::Leaving { .. } => None,
+        }
+    }
+}
+
+/// The decision of a component that this replica ends.
+#[must_use]
+pub(crate) enum Exit {
+    /// See [`Action::Stop`](crate::replica::Action::Stop).
+    Stop(Result<StopReason, FatalError>),
+    /// See [`Action::Restart`](crate::replica::Action::Restart).
+    Restart(Vec<Address>, String),
+}
+
+/// Why a replica leaves in order to join again, with the state of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RejoinReason {
+    /// A call has run here that the log makes all replicas skip.
+    RanSkippedCall,
+    /// A call crashes the worker here that has run elsewhere.
+    CallRanElsewhere,
+    /// No worker can be started here.
+    NoWorker,
+}
+
+impl fmt::Display for RejoinReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::RanSkippedCall => {
+                "a call ran here that all others skip; joining again to install their state"
+            }
+            Self::CallRanElsewhere => {
+                "a call crashed here that ran elsewhere; joining again to install their state"
+            }
+            Self::NoWorker => "no worker can be started for the object; joining again when one can",
+        })
+    }
+}
