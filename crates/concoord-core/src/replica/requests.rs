@@ -484,18 +484,6 @@ impl Requests {
         self.reads = Reads::default();
     }
 
-    /// Removes calls of closed connections from the queue, and sessions for them. Cancellations and
-    /// ends of sessions stay.
-    fn drop_abandoned(&mut self) {
-        if std::mem::take(&mut self.abandoned) > 0 {
-            let Self { queue, pending, .. } = self;
-            queue.retain_own(|command| match RequestKey::of(command) {
-                Some(key @ (RequestKey::Open(_) | RequestKey::Call(_))) => pending.contains(key),
-                Some(RequestKey::Cancel(_) | RequestKey::Close(_)) | None => true,
-            });
-        }
-    }
-
     /// Returns the number of commands that wait to be proposed, and that of parked calls.
     pub(crate) fn queued_and_parked(&self) -> (usize, usize) {
         (self.queue.len(), self.parked.len())

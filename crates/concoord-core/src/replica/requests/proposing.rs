@@ -7,6 +7,7 @@ use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
+use super::pending::RequestKey;
 use crate::format::entry::{Command, StepId, Times, in_parts, pack};
 use crate::peer::PeerMessage;
 use crate::replica::base::{Leader, Proposing};
@@ -118,6 +119,18 @@ impl Requests {
         let mut taken = Vec::with_capacity(commands);
         self.queue.take(commands, |command| taken.push(Arc::unwrap_or_clone(command)));
         taken
+    }
+
+    /// Removes calls of closed connections from the queue, and sessions for them. Cancellations and
+    /// ends of sessions stay.
+    pub(super) fn drop_abandoned(&mut self) {
+        if std::mem::take(&mut self.abandoned) > 0 {
+            let Self { queue, pending, .. } = self;
+            queue.retain_own(|command| match RequestKey::of(command) {
+                Some(key @ (RequestKey::Open(_) | RequestKey::Call(_))) => pending.contains(key),
+                Some(RequestKey::Cancel(_) | RequestKey::Close(_)) | None => true,
+            });
+        }
     }
 
     /// Queues a command of this replica.
