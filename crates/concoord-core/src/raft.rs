@@ -263,6 +263,7 @@ impl Consensus {
     /// A durable replica first persists the returned data. Until [`Consensus::persisted`] confirms
     /// it, the consensus processes no input.
     pub(crate) fn go_solo(&mut self, view: &View) -> Option<Persist> {
+        debug_assert!(!self.is_witness && !self.is_going_solo(), "the replica has checked this");
         let index = self.applied_index();
         // This replica votes for itself, and may have voted for another one in the present term.
         let term = self.node.raft.term + 1;
@@ -440,6 +441,7 @@ impl Consensus {
 
     /// Proposes an entry. Returns false if that is not possible now.
     pub(crate) fn propose(&mut self, data: Vec<u8>) -> bool {
+        debug_assert!(!self.is_witness, "a witness proposes no entries");
         let proposed = self.node.propose(Vec::new(), data).is_ok();
         if proposed {
             self.sent_commit_index = self.commit_index();
@@ -449,6 +451,7 @@ impl Consensus {
 
     /// Proposes a change of the members. Only the leader may do so, and only one change at a time.
     pub(crate) fn propose_change(&mut self, change: &Change) {
+        debug_assert!(self.is_established_leader() && !self.is_changing(), "one change at a time");
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![change_entry(change)].into());
@@ -572,6 +575,7 @@ impl Consensus {
         }
         // Return the committed entries. Changes of the members take effect now.
         self.applied_index = committed.last().map_or(self.applied_index, |entry| entry.index);
+        assert!(self.applied_index <= self.commit_index(), "only committed entries are applied");
         output.committed.extend(committed.into_iter().map(|entry| self.take_committed(entry)));
         self.advance_apply();
         self.reset_election_timeout();

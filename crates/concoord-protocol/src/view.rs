@@ -304,7 +304,8 @@ impl View {
                     *old = new;
                 }
             }
-            Change::RaiseVersion(version) => self.version = version,
+            // No correct leader proposes a lower one.
+            Change::RaiseVersion(version) => self.version = self.version.max(version),
             Change::Promote(id) => {
                 // The first promotion establishes a provisional cluster.
                 self.founders.clear();

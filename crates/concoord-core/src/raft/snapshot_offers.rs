@@ -175,6 +175,11 @@ impl Consensus {
         position: SnapshotPosition,
         snapshot: Snapshot,
     ) {
+        debug_assert_eq!(position.index, snapshot.index, "the position is that of the state");
+        debug_assert!(
+            position.index <= self.applied_index(),
+            "a snapshot has only applied entries"
+        );
         let mut metadata = Metadata::default();
         metadata.mut_metadata().index = position.index;
         metadata.mut_metadata().term = position.term;

@@ -127,7 +127,9 @@ impl Replica {
         } else {
             None
         };
+        let version = base.view().version;
         base.machine.apply_change(change);
+        assert!(base.view().version >= version, "the cluster version never decreases");
         if let Some(member) = removed {
             peers.member_removed(member.id);
             membership.member_removed(member, base.facts(), actions);

@@ -140,6 +140,10 @@ impl Replica {
 
     /// The consensus has this replica as its only voter.
     pub(super) fn went_solo(&mut self, view: View) {
+        debug_assert!(
+            view.voters().all(|voter| voter.id == self.base.id()),
+            "no other replica votes"
+        );
         self.membership.went_solo(self.base.view());
         self.base.machine.replace_view(view);
         self.snapshots.went_solo(&mut self.base.capturing(&mut self.actions));

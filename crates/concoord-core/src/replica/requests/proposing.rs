@@ -67,6 +67,10 @@ impl Requests {
         }
         let applied = Times { time_ms: state.time_ms, clock_ms: state.clock_ms };
         let times = parts.clock.entry_times(parts.consensus.term(), applied);
+        debug_assert!(
+            times.time_ms >= applied.time_ms && times.clock_ms >= applied.clock_ms,
+            "the times of entries never decrease"
+        );
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
             let timer = parts.machine.due();

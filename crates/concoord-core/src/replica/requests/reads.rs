@@ -109,7 +109,8 @@ impl Reads {
 
     /// These reads wait for the read index with that request number.
     pub(super) fn await_index(&mut self, number: u64, now: Duration, reads: Vec<Read>) {
-        self.unconfirmed.insert(number, (now, reads));
+        let earlier = self.unconfirmed.insert(number, (now, reads));
+        assert!(earlier.is_none(), "each request for a read index has its own number");
     }
 
     /// There is a new leader: requests the index again.
