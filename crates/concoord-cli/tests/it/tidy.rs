@@ -179,13 +179,20 @@ fn paths_in_code(code: &str) -> Vec<String> {
 }
 
 #[test]
-fn files_of_the_server_and_of_the_commands_import_each_other_in_no_cycle() {
+fn files_of_a_crate_import_each_other_in_no_cycle() {
     assert!(imports("concoord-server")["crate::net::endpoint"].contains("crate::node::run_error"));
     assert!(imports("concoord-cli")["crate::snapshot"].contains("crate::replica"));
-    for crate_name in ["concoord-server", "concoord-cli"] {
+    assert!(imports("concoord-core")["crate::replica::peers"].contains("crate::replica::base"));
+    for crate_name in ["concoord-protocol", "concoord-core", "concoord-server", "concoord-cli"] {
+        let mut left = imports(crate_name);
+        if ["concoord-core", "concoord-protocol"].contains(&crate_name) {
+            // Here a module may use the types of the modules that it is a part of.
+            for (module, named) in &mut left {
+                named.retain(|other| !module.starts_with(&format!("{other}::")));
+            }
+        }
         // Take away each module that imports none of the others, or that none of them imports. Only
         // cycles remain.
-        let mut left = imports(crate_name);
         loop {
             let before = left.clone();
             left.retain(|module, named| {

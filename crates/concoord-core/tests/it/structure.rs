@@ -22,7 +22,9 @@ const LAYERS: &[&str] = &[
     "replica::readiness",
     "replica::base",
     "replica::witness",
+    "replica::peer_problems",
     "replica::requests",
+    "replica::peers",
     "replica::membership",
     "replica::snapshots",
     "replica::health",
@@ -30,9 +32,10 @@ const LAYERS: &[&str] = &[
     "replica",
 ];
 
-/// The components of a replica, which see only [`LAYERS`] up to `witness`, and never each other.
-const COMPONENTS: [&str; 5] = [
+/// The components of a replica, which see only [`LAYERS`] up to `peer_problems`, and never each other.
+const COMPONENTS: [&str; 6] = [
     "replica::requests",
+    "replica::peers",
     "replica::membership",
     "replica::snapshots",
     "replica::health",
@@ -111,10 +114,62 @@ fn modules_import_only_from_lower_ones() {
 }
 
 #[test]
-fn only_one_file_implements_the_replica() {
+fn only_the_files_of_the_replica_name_it_and_the_whole_base() {
     for (path, code) in sources() {
-        let touches = code.contains("impl Replica ") || code.contains("&mut Replica");
-        assert!(!touches || path == Path::new("replica.rs"), "{}", path.display());
+        let layer = module(&path);
+        let has = |name| code.split(|it: char| !it.is_alphanumeric()).any(|word| word == name);
+        assert!(layer == "replica" || !code.contains("impl Replica "), "{}", path.display());
+        if COMPONENTS.contains(&layer) || layer == "replica::witness" {
+            assert!(!has("Replica") && !has("Base"), "{}: borrow less", path.display());
+            // This would bypass the check of the layers.
+            let leaves_component =
+                if path.iter().count() == 2 { "super::" } else { "super::super" };
+            assert!(!code.contains(leaves_component), "{}: use `crate::`", path.display());
+        }
+    }
+}
+
+#[test]
+fn only_requests_and_snapshots_borrow_the_consensus_or_the_machine_mutably() {
+    let borrows = ["&mut Consensus", "&mut Machine", "Proposing", "Capturing"];
+    for (path, code) in sources().into_iter().filter(|(path, _)| COMPONENTS.contains(&module(path)))
+    {
+        let may_borrow = ["replica::requests", "replica::snapshots"].contains(&module(&path));
+        for borrow in borrows.into_iter().filter(|_| !may_borrow).chain(["&mut Liveness"]) {
+            assert!(!code.contains(borrow), "{}: {borrow}", path.display());
+        }
+    }
+}
+
+#[test]
+fn components_change_the_machine_only_to_number_requests() {
+    let sources = sources();
+    let (_, machine) = sources.iter().find(|(path, _)| path == Path::new("machine.rs")).unwrap();
+    let dense = machine.split_whitespace().collect::<String>();
+    let mut changing: Vec<_> =
+        dense.split("(&mutself").map(|it| it.rsplit("fn").next().unwrap()).collect();
+    changing.retain(|name| !["next_number", "hosted_read"].contains(name));
+    assert!(changing.contains(&"replace_view"));
+    for (path, code) in sources.iter().filter(|(path, _)| COMPONENTS.contains(&module(path))) {
+        let code = code.split_whitespace().collect::<String>();
+        for name in &changing {
+            assert!(!code.contains(&format!("machine.{name}(")), "{}: {name}", path.display());
+        }
+    }
+}
+
+#[test]
+fn one_place_reports_the_contacts() {
+    let places = sources().into_iter().map(|(_, code)| code.matches("Action::Contacts").count());
+    assert_eq!(places.sum::<usize>(), 1);
+}
+
+#[test]
+fn files_of_the_replica_have_at_most_500_lines() {
+    for (path, code) in
+        sources().into_iter().filter(|(path, _)| module(path).starts_with("replica"))
+    {
+        assert!(code.lines().count() <= 500, "split {} by subject", path.display());
     }
 }
 
@@ -135,7 +190,7 @@ fn replica_and_components_have_only_private_fields() {
 #[test]
 fn only_the_replica_sets_the_phase_and_the_clock() {
     for (path, code) in sources() {
-        for call in [".set_phase(", "clock.tick(", "clock.advance("] {
+        for call in [".set_phase(", "clock.tick(", "clock.advance(", "clock.advance_log_time("] {
             assert!(
                 !code.contains(call) || module(&path) == "replica",
                 "{}: {call}",
