@@ -171,12 +171,10 @@ impl Replica {
                 let recovery = health.handle_worker_crash(number, base.facts(), actions);
                 self.perform(recovery);
             }
-            Event::Snapshot(number, result) => {
-                snapshots.handle_worker_snapshot(number, result, &mut base.capturing(actions));
+            Event::Snapshot(id, result) => {
+                snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
-            Event::SetsFound(number) => {
-                snapshots.handle_sets_found(number, &mut base.capturing(actions))
-            }
+            Event::SetsFound(id) => snapshots.handle_sets_found(id, &mut base.capturing(actions)),
             Event::Restored(result) => self.handle_restored(result),
             Event::Prepared(id, result) => self.handle_prepared(self.base.id(), id, result),
             Event::MigrationFailedAfterCommit(reason) => {

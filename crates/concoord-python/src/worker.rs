@@ -18,8 +18,8 @@ use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{
-    FromWorker, HostedCall, HostedStep, MethodCall, StepProgress, ToWorker, Written, read_message,
-    take_frame, write_frame,
+    FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, Written,
+    read_message, take_frame, write_frame,
 };
 use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
@@ -145,7 +145,7 @@ struct Service<'py> {
 
 /// A snapshot that a forked process is writing.
 struct Snapshot {
-    number: u64,
+    id: SnapshotId,
     process: i32,
     /// The pipe through which the process reports its status.
     pipe: PipeReader,
@@ -214,28 +214,28 @@ impl<'py> Service<'py> {
                 }
                 self.last_part()?
             }
-            ToWorker::Snapshot(number) => {
-                return self.save(number, &self.host.getattr("snapshot")?);
+            ToWorker::Snapshot(id) => {
+                return self.save(id, &self.host.getattr("snapshot")?);
             }
-            ToWorker::Export(number, changes) => {
+            ToWorker::Export(id, changes) => {
                 self.set_version(self.version.max(Version::V2))?;
                 let export =
                     self.host.call_method1("exporter", (changes.renamed, changes.removed))?;
-                return self.save(number, &export);
+                return self.save(id, &export);
             }
-            ToWorker::Checkpoint(number, version) => {
+            ToWorker::Checkpoint(id, version) => {
                 self.set_version(version)?;
                 let pipe = self.pipe()?;
-                match start_snapshot(number, &pipe, &self.host.getattr("normalize")?) {
+                match start_snapshot(id, &pipe, &self.host.getattr("normalize")?) {
                     Ok(snapshot) => {
                         self.snapshots.push(snapshot);
-                        FromWorker::Checkpointed(number, Ok(()))
+                        FromWorker::Checkpointed(id, Ok(()))
                     }
                     Err(error) => {
                         let why = message_of(py, &error);
-                        let failed = FromWorker::Checkpointed(number, Err(why.as_str().into()));
+                        let failed = FromWorker::Checkpointed(id, Err(why.as_str().into()));
                         write_frame(&failed, &mut self.outgoing);
-                        FromWorker::Snapshot(number, Err(why.into()))
+                        FromWorker::Snapshot(id, Err(why.into()))
                     }
                 }
             }
@@ -512,12 +512,12 @@ impl<'py> Service<'py> {
     }
 
     /// Makes `write` write the state to the pipe of the current message.
-    fn save(&mut self, number: u64, write: &Bound<'py, PyAny>) -> PyResult<()> {
-        match start_snapshot(number, &self.pipe()?, write) {
+    fn save(&mut self, id: SnapshotId, write: &Bound<'py, PyAny>) -> PyResult<()> {
+        match start_snapshot(id, &self.pipe()?, write) {
             Ok(snapshot) => self.snapshots.push(snapshot),
             Err(error) => {
                 let reason = message_of(write.py(), &error).into();
-                write_frame(&FromWorker::Snapshot(number, Err(reason)), &mut self.outgoing);
+                write_frame(&FromWorker::Snapshot(id, Err(reason)), &mut self.outgoing);
             }
         }
         Ok(())
@@ -533,17 +533,17 @@ impl<'py> Service<'py> {
                 Some((1, why)) if whole => Err(String::from_utf8_lossy(why).into()),
                 _ => Err("the process that wrote the state died".into()),
             };
-            write_frame(&FromWorker::Snapshot(snapshot.number, written), &mut self.outgoing);
+            write_frame(&FromWorker::Snapshot(snapshot.id, written), &mut self.outgoing);
         }
         Ok(())
     }
 }
 
 /// Calls `write`, which starts a process that writes the state to a pipe.
-fn start_snapshot(number: u64, to: &OwnedFd, write: &Bound<'_, PyAny>) -> PyResult<Snapshot> {
+fn start_snapshot(id: SnapshotId, to: &OwnedFd, write: &Bound<'_, PyAny>) -> PyResult<Snapshot> {
     let (pipe, writer) = io::pipe()?;
     let process = write.call1((to.as_raw_fd(), writer.as_raw_fd()))?.extract()?;
-    Ok(Snapshot { number, process, pipe, status: vec![], is_closed: false })
+    Ok(Snapshot { id, process, pipe, status: vec![], is_closed: false })
 }
 
 fn written(bytes: &[u8], has_sets: bool) -> Written {

@@ -146,8 +146,12 @@ class StateRequest(bytes):
     number: int
 
 
+FOR_CORE = 0
+"""The number of `SnapshotId::Core`."""
+
+
 def _state_request(kind: int, number: int, rest: bytes = b"") -> StateRequest:
-    made = StateRequest(frame(varint(kind) + varint(number) + rest))
+    made = StateRequest(frame(varint(kind) + varint(FOR_CORE) + varint(number) + rest))
     made.number = number
     return made
 
@@ -270,10 +274,14 @@ class Reader:
             return ("done", self.list(self.done), self.option(self.varint))
         if kind == 3:
             written = lambda: Written(self.varint(), bool(self.varint()))  # noqa: E731
-            return ("snapshot", self.varint(), self.result(written))
+            return ("snapshot", self.snapshot_number(), self.result(written))
         if kind == 4:
             return ("restored", self.result(lambda: None))
-        return ("normalized", self.varint(), self.result(lambda: None))
+        return ("normalized", self.snapshot_number(), self.result(lambda: None))
+
+    def snapshot_number(self) -> int:
+        assert self.varint() == FOR_CORE
+        return self.varint()
 
 
 def _read(pipe: int) -> bytes:

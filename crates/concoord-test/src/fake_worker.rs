@@ -108,16 +108,14 @@ impl Fake {
                 std::mem::forget(pipes.pop_front());
                 FromWorker::Done { done: Vec::new(), wake_at: None }
             }
-            ToWorker::Snapshot(number)
-            | ToWorker::Export(number, _)
-            | ToWorker::Checkpoint(number, _) => {
+            ToWorker::Snapshot(id) | ToWorker::Export(id, _) | ToWorker::Checkpoint(id, _) => {
                 // Larger than the pipe's buffer.
                 let mut state = vec![0; 2 << 20];
                 state[..8].copy_from_slice(&self.total.to_le_bytes());
                 let mut pipe = pipes.pop_front().expect("the request has a pipe");
                 pipe.write_all(&state).expect("the replica reads");
                 let bytes = state.len() as u64;
-                FromWorker::Snapshot(number, Ok(Written { bytes, has_sets: false }))
+                FromWorker::Snapshot(id, Ok(Written { bytes, has_sets: false }))
             }
             ToWorker::Restore | ToWorker::Migrate { .. } => {
                 let mut state = Vec::new();

@@ -10,7 +10,7 @@ use concoord_protocol::call::{ConnectionId, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
-    Answer, HostedCall, Purpose, Request, SnapshotMetadata, StepProgress, Welcome,
+    Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
@@ -107,13 +107,13 @@ pub enum Event {
     WorkerAvailable(Result<(), ExternalError>),
     /// The call with this number has crashed the worker twice, or did not return in time twice.
     CallCrashed(u64),
-    /// The snapshot of the hosted objects that was requested with this number, or the reason why
+    /// The snapshot of the hosted objects that was requested with this id, or the reason why
     /// there is none.
-    Snapshot(u64, Result<Bytes, ExternalError>),
+    Snapshot(SnapshotId, Result<Bytes, ExternalError>),
     /// The hosted objects contain sets. So a snapshot is useful only at a
-    /// [checkpoint](crate::format::entry::Command::Checkpoint). The number is that of the requested snapshot,
-    /// if there was a request.
-    SetsFound(u64),
+    /// [checkpoint](crate::format::entry::Command::Checkpoint). The id is that of the snapshot
+    /// which the core or the server wanted.
+    SetsFound(SnapshotId),
     /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
     Restored(Result<(), ExternalError>),
     /// The migration for this upgrade has succeeded, or failed.
@@ -224,8 +224,8 @@ pub enum WorkerAction {
         version: Version,
         calls: Vec<HostedCall>,
     },
-    Snapshot(u64),
-    Checkpoint(u64, Version),
+    Snapshot(SnapshotId),
+    Checkpoint(SnapshotId, Version),
     Restore(Bytes),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.

@@ -38,7 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{Answer, SnapshotMetadata};
+use concoord_protocol::message::{Answer, SnapshotId, SnapshotMetadata};
 use concoord_protocol::view::{Change, Member, View};
 use tracing::Level;
 
@@ -296,7 +296,7 @@ impl Snapshots {
         if parts.machine.has_worker() {
             let number = parts.machine.next_number();
             self.capture = Some(Capture { number, position, state, save, has_new_code });
-            parts.actions.push(Action::Worker(WorkerAction::Snapshot(number)));
+            parts.actions.push(Action::Worker(WorkerAction::Snapshot(SnapshotId::Core(number))));
         } else {
             // An empty object, and not none: that would be the snapshot of a witness.
             self.finish(
@@ -316,7 +316,7 @@ impl Snapshots {
     /// The worker has written its objects, or failed to. The server may have requested that itself.
     pub(crate) fn handle_worker_snapshot(
         &mut self,
-        number: u64,
+        id: SnapshotId,
         result: Result<Bytes, ExternalError>,
         parts: &mut Capturing<'_>,
     ) {
@@ -326,7 +326,7 @@ impl Snapshots {
             self.failure = Some(Failure { reason: reason.clone(), at: parts.clock.now(), pause });
         }
         // The capture may have been discarded, and another one begun since.
-        let capture = self.capture.take_if(|capture| capture.number == number);
+        let capture = self.capture.take_if(|capture| id == SnapshotId::Core(capture.number));
         let Some(capture) = capture else { return };
         match result {
             Ok(object) => self.finish(capture, object, parts),

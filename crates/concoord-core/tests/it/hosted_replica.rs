@@ -17,7 +17,7 @@ use concoord_protocol::limits::{
     HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
     UNFINISHED_BYTES_MAX,
 };
-use concoord_protocol::message::{Answer, HostedCall, Request, StepProgress, Welcome};
+use concoord_protocol::message::{Answer, HostedCall, Request, SnapshotId, StepProgress, Welcome};
 use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
 
 use crate::list::LIST;
@@ -41,8 +41,8 @@ struct Harness {
     /// Calls that the worker was told to skip.
     skipped: Vec<u64>,
     /// Snapshots that the worker was asked for, of the state as it is and at checkpoints.
-    snapshots: Vec<u64>,
-    checkpoints: Vec<u64>,
+    snapshots: Vec<SnapshotId>,
+    checkpoints: Vec<SnapshotId>,
     /// Writes that are not persisted yet.
     persists: Vec<Persist>,
     saves: Vec<Snapshot>,
@@ -136,9 +136,9 @@ impl Harness {
                 Action::Disconnect(connection) => self.disconnected.push(connection),
                 Action::Drain(connection) => self.drains.push(connection),
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
-                Action::Worker(WorkerAction::Snapshot(number)) => self.snapshots.push(number),
-                Action::Worker(WorkerAction::Checkpoint(number, _)) => {
-                    self.checkpoints.push(number);
+                Action::Worker(WorkerAction::Snapshot(id)) => self.snapshots.push(id),
+                Action::Worker(WorkerAction::Checkpoint(id, _)) => {
+                    self.checkpoints.push(id);
                 }
                 Action::Persist(persist) => self.persists.push(persist),
                 Action::Save(snapshot) => self.saves.push(snapshot),
@@ -619,8 +619,8 @@ fn crashed_before_checkpoint() -> Recovered {
         persisted_data.extend(harness.persist_all());
     }
     // The calls below are proposed after the request for the checkpoint.
-    let number = harness.snapshots.pop().expect("a snapshot is due");
-    harness.replica.step(Event::SetsFound(number));
+    let id = harness.snapshots.pop().expect("a snapshot is due");
+    harness.replica.step(Event::SetsFound(id));
     for _ in 0..2 * LOG_BYTES_MAX / (MIB / 5) {
         harness.call(0, 1, "append", MIB / 5);
     }
@@ -718,9 +718,9 @@ fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
     harness.step(Event::Request(ConnectionId(1), Request::Backup));
     let mut attempts = Vec::new();
     while attempts.len() < 8 {
-        if let Some(number) = harness.snapshots.pop() {
+        if let Some(id) = harness.snapshots.pop() {
             attempts.push(harness.now);
-            harness.step(Event::Snapshot(number, Err("a lambda".into())));
+            harness.step(Event::Snapshot(id, Err("a lambda".into())));
         }
         harness.advance(TICK);
         assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
@@ -732,9 +732,9 @@ fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
 
     // A backup does not wait for the pause, and its success ends the report.
     harness.step(Event::Request(ConnectionId(1), Request::Backup));
-    let number = harness.snapshots.pop().expect("the worker is asked at once");
-    harness.step(Event::Snapshot(number, Ok(Bytes::new())));
+    let id = harness.snapshots.pop().expect("the worker is asked at once");
+    harness.step(Event::Snapshot(id, Ok(Bytes::new())));
     assert_eq!(harness.replica.status().reason, "");
     harness.advance(Duration::from_secs(40));
-    assert_eq!(harness.snapshots, [0; 0]);
+    assert_eq!(harness.snapshots, []);
 }

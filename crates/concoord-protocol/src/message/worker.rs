@@ -10,6 +10,17 @@ use crate::error::ExternalError;
 use crate::operation::Operation;
 use crate::version::Version;
 
+/// Names a snapshot that a worker writes: who needs it, and the number that this one gave it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SnapshotId {
+    /// For the core: for the disk, a peer or a backup. It numbers these like its calls.
+    Core(u64),
+    /// For the journal of the worker, which then deletes the calls before it.
+    Journal(u64),
+    /// For a worker with other code.
+    Export(u64),
+}
+
 /// A request of a replica to its worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToWorker {
@@ -48,8 +59,8 @@ pub enum ToWorker {
         calls: Vec<HostedCall>,
     },
     /// Write a snapshot of the present state to the pipe whose descriptor comes with this.
-    /// [`FromWorker::Snapshot`] with this number follows. Later calls don't wait for it.
-    Snapshot(u64),
+    /// [`FromWorker::Snapshot`] with this id follows. Later calls don't wait for it.
+    Snapshot(SnapshotId),
     /// Restore the snapshot in the pipe whose descriptor comes with this. [`FromWorker::Restored`]
     /// follows.
     Restore,
@@ -57,7 +68,7 @@ pub enum ToWorker {
     /// So sets iterate as they do on a replica that starts from this snapshot.
     /// [`FromWorker::Checkpointed`] follows, and later calls wait for it. Then
     /// [`FromWorker::Snapshot`] follows. The version is that of the cluster.
-    Checkpoint(u64, Version),
+    Checkpoint(SnapshotId, Version),
     /// As [`ToWorker::Restore`], for a snapshot that other code has written: also call
     /// `__concoord_migrate__` of each object. An empty snapshot has no objects.
     Migrate {
@@ -72,7 +83,7 @@ pub enum ToWorker {
     },
     /// As [`ToWorker::Snapshot`], for a worker with other code: each value of an object is written
     /// with the name of its field, and the classes are renamed and removed. Since version 2.
-    Export(u64, ClassChanges),
+    Export(SnapshotId, ClassChanges),
 }
 
 /// A step or a read for the worker.
@@ -204,12 +215,12 @@ pub enum FromWorker {
         /// The log time at which the next timer fires.
         wake_at: Option<u64>,
     },
-    /// The snapshot with this number is written, or the reason why it is not.
-    Snapshot(u64, Result<Written, ExternalError>),
+    /// The snapshot with this id is written, or the reason why it is not.
+    Snapshot(SnapshotId, Result<Written, ExternalError>),
     /// The snapshot is restored, or the reason why it is not.
     Restored(Result<(), ExternalError>),
-    /// The checkpoint with this number is complete, or the reason why the state has not changed.
-    Checkpointed(u64, Result<(), ExternalError>),
+    /// The checkpoint with this id is complete, or the reason why the state has not changed.
+    Checkpointed(SnapshotId, Result<(), ExternalError>),
 }
 
 /// A snapshot that the worker has written to its pipe.

@@ -40,17 +40,11 @@ use bytes::{Bytes, BytesMut};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::classes::ClassChanges;
-use concoord_protocol::message::{FromWorker, StepProgress, ToWorker};
+use concoord_protocol::message::{FromWorker, SnapshotId, StepProgress, ToWorker};
 use tokio::sync::oneshot;
 
 pub(crate) use self::crash_record::CrashRecord;
-use self::requests::{Requests, state_number};
-
-/// Snapshots of the journal are numbered from here. Those of the core have smaller numbers.
-const OWN_SNAPSHOTS: u64 = 1 << 63;
-
-/// Snapshots for [`Journal::export`] are numbered from here.
-const EXPORTS: u64 = 3 << 62;
+use self::requests::{Requests, state_id};
 
 /// Number of successive crashes while saving or restoring a state, after which this has failed.
 const CRASHES_MAX: u32 = 2;
@@ -123,7 +117,7 @@ struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
     Restored,
-    Checkpointed(u64),
+    Checkpointed(SnapshotId),
     /// `alone` means that the worker has no other request, to find out which call crashes it.
     Calls {
         first: u64,
@@ -148,8 +142,8 @@ pub(crate) enum NextMessage {
     Nothing,
     /// A frame, which was written to the buffer.
     Frame,
-    /// A request to save the state with that number, together with a pipe for the state.
-    SaveState(ToWorker, u64),
+    /// A request to save the state with that id, together with a pipe for the state.
+    SaveState(ToWorker, SnapshotId),
     /// A request to restore this state, together with a pipe that contains it.
     RestoreState(Bytes),
 }
@@ -161,14 +155,7 @@ pub(crate) struct UnexpectedAnswer;
 
 impl Journal {
     pub(crate) fn new(apply_timeout: Duration, load_timeout: Duration) -> Self {
-        Self {
-            apply_timeout,
-            load_timeout,
-            own_snapshot: OWN_SNAPSHOTS,
-            last_export: EXPORTS,
-            limit_factor: 1,
-            ..Self::default()
-        }
+        Self { apply_timeout, load_timeout, limit_factor: 1, ..Self::default() }
     }
 
     pub(crate) fn set_crash_record(&mut self, record: Rc<RefCell<CrashRecord>>) {
@@ -196,15 +183,18 @@ impl Journal {
 
     fn request_export(&mut self) {
         self.last_export += 1;
+        let id = SnapshotId::Export(self.last_export);
         self.requests.push(match &self.export_changes {
-            Some(changes) => ToWorker::Export(self.last_export, changes.clone()),
-            None => ToWorker::Snapshot(self.last_export),
+            Some(changes) => ToWorker::Export(id, changes.clone()),
+            None => ToWorker::Snapshot(id),
         });
     }
 
-    fn export_ended(&mut self, number: u64, result: Result<Bytes, String>) {
-        self.requests.remove_snapshot(number);
-        if let Some(export_tx) = self.export_tx.take_if(|_| number == self.last_export) {
+    fn export_ended(&mut self, id: SnapshotId, result: Result<Bytes, String>) {
+        self.requests.remove_snapshot(id);
+        if let Some(export_tx) =
+            self.export_tx.take_if(|_| id == SnapshotId::Export(self.last_export))
+        {
             // The upgrade may have been aborted.
             drop(export_tx.send(result));
         }
@@ -230,10 +220,10 @@ impl Journal {
             WorkerAction::Read { time_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, version, calls });
             }
-            WorkerAction::Snapshot(number) => self.requests.push(ToWorker::Snapshot(number)),
-            WorkerAction::Checkpoint(number, version) => {
+            WorkerAction::Snapshot(id) => self.requests.push(ToWorker::Snapshot(id)),
+            WorkerAction::Checkpoint(id, version) => {
                 self.is_own_snapshot_pending = false;
-                self.requests.push(ToWorker::Checkpoint(number, version));
+                self.requests.push(ToWorker::Checkpoint(id, version));
             }
             WorkerAction::Restore(state) => self.restore(state),
             WorkerAction::Skip(number) => return self.skip(number),
@@ -249,17 +239,18 @@ impl Journal {
             return None;
         }
         self.own_snapshot += 1;
+        let id = SnapshotId::Journal(self.own_snapshot);
         self.is_own_snapshot_pending = true;
         if self.has_sets {
-            return Some(Event::SetsFound(self.own_snapshot));
+            return Some(Event::SetsFound(id));
         }
-        self.requests.push(ToWorker::Snapshot(self.own_snapshot));
+        self.requests.push(ToWorker::Snapshot(id));
         None
     }
 
-    /// The snapshot with that number is complete or has failed. It may be one of the core.
-    fn own_snapshot_ended(&mut self, number: u64) {
-        if number == self.own_snapshot {
+    /// The snapshot with that id is complete or has failed. It may be one of the core.
+    fn own_snapshot_ended(&mut self, id: SnapshotId) {
+        if id == SnapshotId::Journal(self.own_snapshot) {
             self.is_own_snapshot_pending = false;
         }
     }
@@ -304,13 +295,13 @@ impl Journal {
             }
         }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
-        if let Some(number) = state_number(request) {
+        if let Some(id) = state_id(request) {
             let request = request.clone();
             self.requests.mark_next_sent();
             if matches!(request, ToWorker::Checkpoint(..)) {
-                self.expect(Awaited::Checkpointed(number), now);
+                self.expect(Awaited::Checkpointed(id), now);
             }
-            return NextMessage::SaveState(request, number);
+            return NextMessage::SaveState(request, id);
         }
         let read = matches!(request, ToWorker::Read { .. });
         let unsent = self.requests.unsent_calls().expect("all other requests have calls");
@@ -383,8 +374,8 @@ impl Journal {
                 self.failed = result.is_err();
                 Ok(std::mem::take(&mut self.is_restoring).then_some(Event::Restored(result)))
             }
-            FromWorker::Checkpointed(number, result) => {
-                self.answered(Awaited::Checkpointed(number), now)?;
+            FromWorker::Checkpointed(id, result) => {
+                self.answered(Awaited::Checkpointed(id), now)?;
                 if let Err(reason) = result {
                     tracing::error!("the checkpoint of the object's state failed: {reason}");
                 }
@@ -449,57 +440,59 @@ impl Journal {
         Event::Done(vec![StepProgress::Ended(number, crashed)], self.wake_at)
     }
 
-    /// Handles the state that was requested under that number, or the reason why there is none.
+    /// Handles the state that was requested under that id, or the reason why there is none.
     /// Returns an event for the core if there is one.
     pub(crate) fn receive_state(
         &mut self,
-        number: u64,
+        id: SnapshotId,
         result: Result<SavedState, String>,
     ) -> Option<Event> {
         // The state may have been restored since. Then nobody needs this one.
-        let request = self.requests.sent_state_request(number)?;
+        let request = self.requests.sent_state_request(id)?;
         let is_snapshot = matches!(request, ToWorker::Snapshot(_));
         self.crashes = 0;
         match result {
-            Ok(SavedState { bytes, .. }) if number >= EXPORTS => {
-                self.export_ended(number, Ok(bytes));
+            Ok(SavedState { bytes, .. }) if matches!(id, SnapshotId::Export(_)) => {
+                self.export_ended(id, Ok(bytes));
                 None
             }
             Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
                 // The core proposes a checkpoint, which then replaces the journal.
                 self.has_sets = true;
                 self.is_own_snapshot_pending = true;
-                self.requests.remove_snapshot(number);
-                Some(Event::SetsFound(number))
+                self.requests.remove_snapshot(id);
+                Some(Event::SetsFound(id))
             }
             Ok(SavedState { bytes, .. }) => {
                 self.limit_factor = 1;
-                self.own_snapshot_ended(number);
+                self.own_snapshot_ended(id);
                 self.outdated.extend(self.saved_state.replace(bytes.clone()));
-                self.requests.remove_until_state(number);
+                self.requests.remove_until_state(id);
                 // A later snapshot may finish before an export, whose request is then removed.
                 let is_awaited = self.export_tx.as_ref().is_some_and(|tx| !tx.is_closed());
-                if is_awaited && self.requests.state_request(self.last_export).is_none() {
+                if is_awaited
+                    && self.requests.state_request(SnapshotId::Export(self.last_export)).is_none()
+                {
                     self.request_export();
                 }
-                Some(Event::Snapshot(number, Ok(bytes)))
+                Some(Event::Snapshot(id, Ok(bytes)))
             }
-            Err(reason) => self.state_not_saved(number, reason),
+            Err(reason) => self.state_not_saved(id, reason),
         }
     }
 
-    fn state_not_saved(&mut self, number: u64, reason: String) -> Option<Event> {
-        if number >= EXPORTS {
-            self.export_ended(number, Err(reason));
+    fn state_not_saved(&mut self, id: SnapshotId, reason: String) -> Option<Event> {
+        if matches!(id, SnapshotId::Export(_)) {
+            self.export_ended(id, Err(reason));
             return None;
         }
-        self.own_snapshot_ended(number);
+        self.own_snapshot_ended(id);
         self.limit_factor = self.limit_factor.saturating_mul(2);
-        self.requests.remove_snapshot(number);
-        if number >= OWN_SNAPSHOTS {
+        self.requests.remove_snapshot(id);
+        if matches!(id, SnapshotId::Journal(_)) {
             tracing::warn!("the object's state can't be saved: {reason}");
         }
-        Some(Event::Snapshot(number, Err(reason.into())))
+        Some(Event::Snapshot(id, Err(reason.into())))
     }
 
     /// Returns how long the current request may still take; `None` if the worker is idle.
@@ -514,11 +507,11 @@ impl Journal {
 
     /// Returns whether the worker has finished the calls before the request for that state, so that
     /// it must now be writing the state.
-    pub(crate) fn is_saving(&self, number: u64) -> bool {
+    pub(crate) fn is_saving(&self, id: SnapshotId) -> bool {
         match self.progress.awaited.front() {
             None => true,
             Some(Awaited::Calls { first, .. }) => {
-                self.requests.last_call_before_state(number).is_none_or(|last| last < *first)
+                self.requests.last_call_before_state(id).is_none_or(|last| last < *first)
             }
             // These requests have their own timeout.
             Some(Awaited::Restored | Awaited::Checkpointed(_)) => false,

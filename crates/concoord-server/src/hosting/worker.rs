@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
-use concoord_protocol::message::{FromWorker, ToWorker, Written, write_frame};
+use concoord_protocol::message::{FromWorker, SnapshotId, ToWorker, Written, write_frame};
 use concoord_protocol::version::Version;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -273,8 +273,8 @@ impl Host {
         loop {
             let answer = match next(reader).await {
                 // The state itself comes through a pipe, and may still be on its way.
-                Ok(FromWorker::Snapshot(number, written)) => {
-                    self.receive_state(number, written.map_err(|error| error.to_string()), states);
+                Ok(FromWorker::Snapshot(id, written)) => {
+                    self.receive_state(id, written.map_err(|error| error.to_string()), states);
                     continue;
                 }
                 Ok(answer) => answer,
@@ -293,16 +293,16 @@ impl Host {
     /// Handles a state that the worker has written, as soon as its pipe is read to the end.
     fn receive_state(
         self: &Rc<Self>,
-        number: u64,
+        id: SnapshotId,
         written: Result<Written, String>,
         states: &RefCell<StatePipes>,
     ) {
         let mut states = states.borrow_mut();
-        let Some(reader) = states.take(number) else { return };
+        let Some(reader) = states.take(id) else { return };
         let host = Rc::clone(self);
         states.add_task(Task::spawn(async move {
             let state = reader.finish(written).await;
-            let event = host.journal.borrow_mut().receive_state(number, state);
+            let event = host.journal.borrow_mut().receive_state(id, state);
             host.deliver(event);
             host.free_outdated();
             host.changed.notify_one();
@@ -339,7 +339,7 @@ impl Host {
         if left.is_zero() {
             return Err("it did not answer a request in time".into());
         }
-        let stalled = states.borrow_mut().stalled(now, |number| journal.is_saving(number));
+        let stalled = states.borrow_mut().stalled(now, |id| journal.is_saving(id));
         if stalled > load_timeout {
             return Err(format!("saving its state made no progress for {load_timeout:?}"));
         }
@@ -379,9 +379,9 @@ async fn send(
 ) -> io::Result<()> {
     match next {
         NextMessage::Frame | NextMessage::Nothing => writer.write_all_buf(out).await,
-        NextMessage::SaveState(request, number) => {
+        NextMessage::SaveState(request, id) => {
             write_frame(&request, out);
-            let pipe = states.borrow_mut().read(number)?;
+            let pipe = states.borrow_mut().read(id)?;
             state_pipes::send(writer, out, pipe).await
         }
         NextMessage::RestoreState(state) => {

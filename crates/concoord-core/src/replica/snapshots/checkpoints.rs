@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use concoord_protocol::limits::CHECKPOINT_LOG_BYTES;
+use concoord_protocol::message::SnapshotId;
 
 use super::{Capture, Snapshots};
 use crate::format::durable::Snapshot;
@@ -34,10 +35,10 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Snapshots {
     /// The worker found sets in its state. If it was to write a snapshot, that is of no use.
-    pub(crate) fn handle_sets_found(&mut self, number: u64, parts: &mut Capturing<'_>) {
+    pub(crate) fn handle_sets_found(&mut self, id: SnapshotId, parts: &mut Capturing<'_>) {
         self.checkpoints.has_sets = true;
         self.checkpoints.is_wanted = true;
-        if self.capture.as_ref().is_some_and(|capture| capture.number == number) {
+        if self.capture.as_ref().is_some_and(|capture| id == SnapshotId::Core(capture.number)) {
             self.discard();
             parts.consensus.abandon_snapshot();
         }
@@ -80,7 +81,8 @@ impl Snapshots {
         let has_new_code = self.capture_started(save, parts);
         let state = parts.machine.capture();
         self.capture = Some(Capture { number, position, state, save, has_new_code });
-        parts.actions.push(Action::Worker(WorkerAction::Checkpoint(number, parts.view().version)));
+        let checkpoint = WorkerAction::Checkpoint(SnapshotId::Core(number), parts.view().version);
+        parts.actions.push(Action::Worker(checkpoint));
     }
 
     /// Sets the snapshot that a peer gets if no newer one is ready in time.

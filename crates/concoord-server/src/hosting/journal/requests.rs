@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::BytesMut;
 use concoord_core::replica::WorkerAction;
 use concoord_protocol::limits::LOG_BYTES_MAX;
-use concoord_protocol::message::{HostedCall, HostedStep, ToWorker, write_frame};
+use concoord_protocol::message::{HostedCall, HostedStep, SnapshotId, ToWorker, write_frame};
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the core requests one earlier, which serves as well.
@@ -167,8 +167,8 @@ impl Requests {
 
     /// Removes the request for that snapshot. Does nothing if it is for a checkpoint, which the
     /// next worker must make at the same index.
-    pub(super) fn remove_snapshot(&mut self, number: u64) {
-        if let Some(at) = self.all.iter().position(|it| snapshot_number(it) == Some(number)) {
+    pub(super) fn remove_snapshot(&mut self, id: SnapshotId) {
+        if let Some(at) = self.all.iter().position(|it| snapshot_id(it) == Some(id)) {
             self.remove(at);
         }
     }
@@ -181,9 +181,9 @@ impl Requests {
         }
     }
 
-    /// Removes everything up to the request for the state with that number, which includes it.
-    pub(super) fn remove_until_state(&mut self, number: u64) {
-        let Some(at) = self.state_request(number) else { return };
+    /// Removes everything up to the request for the state with that id, which includes it.
+    pub(super) fn remove_until_state(&mut self, id: SnapshotId) {
+        let Some(at) = self.state_request(id) else { return };
         for request in self.all.drain(..=at) {
             for call in calls_of(&request) {
                 self.skipped.remove(&call.number);
@@ -196,45 +196,37 @@ impl Requests {
         self.sent -= at + 1;
     }
 
-    /// Returns the request for the state with that number if the worker has received it.
-    pub(super) fn sent_state_request(&self, number: u64) -> Option<&ToWorker> {
-        self.all.get(self.state_request(number).filter(|at| *at < self.sent)?)
+    /// Returns the request for the state with that id if the worker has received it.
+    pub(super) fn sent_state_request(&self, id: SnapshotId) -> Option<&ToWorker> {
+        self.all.get(self.state_request(id).filter(|at| *at < self.sent)?)
     }
 
-    /// Returns the number of the first snapshot that the worker has not finished.
-    pub(super) fn unfinished_snapshot(&self) -> Option<u64> {
+    /// Returns the id of the first snapshot that the worker has not finished.
+    pub(super) fn unfinished_snapshot(&self) -> Option<SnapshotId> {
         // Requests for finished ones are removed.
-        self.all.iter().take(self.sent).find_map(snapshot_number)
+        self.all.iter().take(self.sent).find_map(snapshot_id)
     }
 
     /// Returns the last call before the request for that state.
-    pub(super) fn last_call_before_state(&self, number: u64) -> Option<u64> {
-        let at = self.state_request(number)?;
+    pub(super) fn last_call_before_state(&self, id: SnapshotId) -> Option<u64> {
+        let at = self.state_request(id)?;
         let before = self.all.iter().take(at).rev();
         before.filter_map(|request| calls_of(request).last()).map(|call| call.number).next()
     }
 
-    pub(super) fn state_request(&self, number: u64) -> Option<usize> {
-        self.all.iter().position(|request| state_number(request) == Some(number))
+    pub(super) fn state_request(&self, id: SnapshotId) -> Option<usize> {
+        self.all.iter().position(|request| state_id(request) == Some(id))
     }
 }
 
-/// Returns the number of a request for a state.
-pub(super) fn state_number(request: &ToWorker) -> Option<u64> {
-    if let ToWorker::Checkpoint(number, _) = request {
-        Some(*number)
-    } else {
-        snapshot_number(request)
-    }
+/// Returns the id of a request for a state.
+pub(super) fn state_id(request: &ToWorker) -> Option<SnapshotId> {
+    if let ToWorker::Checkpoint(id, _) = request { Some(*id) } else { snapshot_id(request) }
 }
 
-/// Returns the number of a request for a state that leaves the objects unchanged.
-fn snapshot_number(request: &ToWorker) -> Option<u64> {
-    if let ToWorker::Snapshot(number) | ToWorker::Export(number, _) = request {
-        Some(*number)
-    } else {
-        None
-    }
+/// Returns the id of a request for a state that leaves the objects unchanged.
+fn snapshot_id(request: &ToWorker) -> Option<SnapshotId> {
+    if let ToWorker::Snapshot(id) | ToWorker::Export(id, _) = request { Some(*id) } else { None }
 }
 
 fn size(call: &HostedCall) -> usize {

@@ -14,7 +14,9 @@ use bytes::{Bytes, BytesMut};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Sources};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
-use concoord_protocol::message::{FromWorker, ToWorker, read_message, take_frame, write_frame};
+use concoord_protocol::message::{
+    FromWorker, SnapshotId, ToWorker, read_message, take_frame, write_frame,
+};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -131,7 +133,7 @@ impl Process {
                 let (mut process, _) =
                     start(command, code.classes(), sources, default_class, spec.load_timeout)
                         .await?;
-                let export = ToWorker::Export(0, ClassChanges::default());
+                let export = ToWorker::Export(SnapshotId::Export(0), ClassChanges::default());
                 process.convert(state.clone(), ToWorker::Restore, export).await
             };
             match exported.await {
@@ -151,7 +153,7 @@ impl Process {
     ) -> Result<Bytes, LoadError> {
         let migrate = ToWorker::Migrate { id, time_ms, clock_ms, version };
         // After a checkpoint, sets iterate as they will in a worker that restores this state.
-        self.convert(state, migrate, ToWorker::Checkpoint(0, version)).await
+        self.convert(state, migrate, ToWorker::Checkpoint(SnapshotId::Export(0), version)).await
     }
 
     /// Passes a state to the request `restore`, and returns the one that `save` writes as number 0.
@@ -183,8 +185,9 @@ impl Process {
         }
         let states = self.states.get_mut();
         write_frame(&save, &mut frame);
-        state_pipes::send(&mut self.writer, &mut frame, states.read(0)?).await?;
-        let reader = states.take(0).expect("it was just added");
+        state_pipes::send(&mut self.writer, &mut frame, states.read(SnapshotId::Export(0))?)
+            .await?;
+        let reader = states.take(SnapshotId::Export(0)).expect("it was just added");
         loop {
             if let FromWorker::Snapshot(_, written) = next(&mut self.reader).await? {
                 let written =

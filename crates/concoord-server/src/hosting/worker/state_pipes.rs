@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use concoord_protocol::message::Written;
+use concoord_protocol::message::{SnapshotId, Written};
 use rustix::cmsg_space;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -31,8 +31,8 @@ const PIPE_BYTES: usize = 1 << 20;
 /// The pipes through which a worker is saving its state.
 #[derive(Default)]
 pub(super) struct StatePipes {
-    /// One reader for each request, by its number.
-    readers: BTreeMap<u64, StateReader>,
+    /// One reader for each request, by its id.
+    readers: BTreeMap<SnapshotId, StateReader>,
     /// Tasks that wait for the rest of a state that the worker has completely written.
     tasks: Vec<Task>,
 }
@@ -49,14 +49,13 @@ pub(super) struct StateReader {
 
 impl StatePipes {
     /// Starts to read a state. Returns the end of the pipe for the worker.
-    pub(super) fn read(&mut self, number: u64) -> io::Result<OwnedFd> {
+    pub(super) fn read(&mut self, id: SnapshotId) -> io::Result<OwnedFd> {
         let (from, to) = pipe()?;
         let received = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&received);
         let state = spawn_blocking(move || read(from, &counter));
         let last_progress = Instant::now();
-        self.readers
-            .insert(number, StateReader { state, received, last_received: 0, last_progress });
+        self.readers.insert(id, StateReader { state, received, last_received: 0, last_progress });
         Ok(to.into())
     }
 
@@ -65,12 +64,16 @@ impl StatePipes {
     ///
     /// The process that writes the state may hang for ever. For example, another thread of the
     /// worker may have held a lock when it forked.
-    pub(super) fn stalled(&mut self, now: Instant, is_saving: impl Fn(u64) -> bool) -> Duration {
+    pub(super) fn stalled(
+        &mut self,
+        now: Instant,
+        is_saving: impl Fn(SnapshotId) -> bool,
+    ) -> Duration {
         let mut longest = Duration::ZERO;
-        for (number, reader) in &mut self.readers {
+        for (id, reader) in &mut self.readers {
             let received = reader.received.load(Ordering::Relaxed);
             // The time of calls that run before the request does not count.
-            if received > reader.last_received || !is_saving(*number) {
+            if received > reader.last_received || !is_saving(*id) {
                 reader.last_received = received;
                 reader.last_progress = now;
             }
@@ -79,8 +82,8 @@ impl StatePipes {
         longest
     }
 
-    pub(super) fn take(&mut self, number: u64) -> Option<StateReader> {
-        self.readers.remove(&number)
+    pub(super) fn take(&mut self, id: SnapshotId) -> Option<StateReader> {
+        self.readers.remove(&id)
     }
 
     /// Adds a task that waits for a state. It is cancelled when the worker ends.

@@ -14,15 +14,18 @@ use super::*;
 fn export_is_requested_again_if_a_later_snapshot_finishes_first() {
     let mut journal = Journal::new(Duration::MAX, Duration::MAX);
     let mut exported = journal.export(Some(ClassChanges::default()));
-    journal.add(WorkerAction::Snapshot(1));
+    journal.add(WorkerAction::Snapshot(SnapshotId::Core(1)));
     let next = |journal: &mut Journal| journal.send(Instant::now(), &mut BytesMut::new());
     let state = |bytes: &'static str| Ok(SavedState { bytes: bytes.into(), has_sets: false });
     let NextMessage::SaveState(ToWorker::Export(first, _), _) = next(&mut journal) else {
         panic!()
     };
-    assert_eq!(next(&mut journal), NextMessage::SaveState(ToWorker::Snapshot(1), 1));
+    assert_eq!(
+        next(&mut journal),
+        NextMessage::SaveState(ToWorker::Snapshot(SnapshotId::Core(1)), SnapshotId::Core(1))
+    );
 
-    journal.receive_state(1, state("by position"));
+    journal.receive_state(SnapshotId::Core(1), state("by position"));
     let NextMessage::SaveState(ToWorker::Export(second, _), _) = next(&mut journal) else {
         panic!()
     };
@@ -90,12 +93,12 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
         send(&mut journal);
         journal.receive(done(number), Instant::now()).unwrap();
     }
-    assert_eq!(journal.requests.unfinished_snapshot(), Some(OWN_SNAPSHOTS + 1));
+    assert_eq!(journal.requests.unfinished_snapshot(), Some(SnapshotId::Journal(1)));
     journal.add(apply(last + 1));
     assert_eq!(send(&mut journal), 1);
-    // The core has not requested this number. It only learns that the state can be saved.
-    let saved = journal.receive_state(OWN_SNAPSHOTS + 1, Ok(state(false)));
-    assert!(matches!(saved, Some(Event::Snapshot(number, Ok(_))) if number > OWN_SNAPSHOTS));
+    // The core has not requested this snapshot. It only learns that the state can be saved.
+    let saved = journal.receive_state(SnapshotId::Journal(1), Ok(state(false)));
+    assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Journal(1), Ok(_)))));
     assert_eq!(journal.requests, only_sent(last + 1));
     journal.receive(done(last + 1), Instant::now()).unwrap();
     journal.worker_ended();
@@ -106,19 +109,19 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
 fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(apply(1));
-    journal.add(WorkerAction::Snapshot(2));
+    journal.add(WorkerAction::Snapshot(SnapshotId::Core(2)));
     send(&mut journal);
     journal.receive(done(1), Instant::now()).unwrap();
-    let sets_found = journal.receive_state(2, Ok(state(true)));
-    assert!(matches!(sets_found, Some(Event::SetsFound(2))));
+    let sets_found = journal.receive_state(SnapshotId::Core(2), Ok(state(true)));
+    assert!(matches!(sets_found, Some(Event::SetsFound(SnapshotId::Core(2)))));
     assert!(journal.saved_state.is_none());
-    journal.add(WorkerAction::Checkpoint(3, Version::V2));
+    journal.add(WorkerAction::Checkpoint(SnapshotId::Core(3), Version::V2));
     journal.add(apply(4));
     assert_eq!(send(&mut journal), 2);
-    journal.receive(FromWorker::Checkpointed(3, Ok(())), Instant::now()).unwrap();
+    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(3), Ok(())), Instant::now()).unwrap();
     journal.receive(done(4), Instant::now()).unwrap();
-    let saved = journal.receive_state(3, Ok(state(true)));
-    assert!(matches!(saved, Some(Event::Snapshot(3, Ok(_)))));
+    let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
+    assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
     assert!(journal.base_is(&state(true).bytes));
     assert_eq!(journal.requests, only_sent(4), "the call that came later");
 }
@@ -126,11 +129,12 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
 #[test]
 fn new_worker_repeats_the_checkpoint_at_the_same_index() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(WorkerAction::Checkpoint(1, Version::V2));
+    journal.add(WorkerAction::Checkpoint(SnapshotId::Core(1), Version::V2));
     send(&mut journal);
-    journal.receive(FromWorker::Checkpointed(1, Ok(())), Instant::now()).unwrap();
-    let lost = journal.receive_state(1, Err("the process that wrote it was killed".into()));
-    assert!(matches!(lost, Some(Event::Snapshot(1, Err(_)))));
+    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(1), Ok(())), Instant::now()).unwrap();
+    let lost = journal
+        .receive_state(SnapshotId::Core(1), Err("the process that wrote it was killed".into()));
+    assert!(matches!(lost, Some(Event::Snapshot(SnapshotId::Core(1), Err(_)))));
     journal.worker_ended();
     assert_eq!(send(&mut journal), 1);
     assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
@@ -152,11 +156,11 @@ fn unexpected_answers_are_rejected() {
 #[test]
 fn snapshot_fails_after_two_crashes() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(WorkerAction::Snapshot(1));
+    journal.add(WorkerAction::Snapshot(SnapshotId::Core(1)));
     send(&mut journal);
     assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
     send(&mut journal);
-    assert!(matches!(journal.worker_ended(), Some(Event::Snapshot(1, Err(_)))));
+    assert!(matches!(journal.worker_ended(), Some(Event::Snapshot(SnapshotId::Core(1), Err(_)))));
 }
 
 #[test]

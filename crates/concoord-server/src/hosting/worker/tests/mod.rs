@@ -236,9 +236,11 @@ fn skipped_call_that_has_already_run_is_undone() {
 fn new_worker_starts_from_the_snapshot() {
     hosted(|mut hosted| async move {
         hosted.apply(&["add", "add"]);
-        hosted.worker.request(WorkerAction::Snapshot(9));
+        hosted.worker.request(WorkerAction::Snapshot(SnapshotId::Core(9)));
         assert_eq!(hosted.done(2).await, [(1, Ok(1)), (2, Ok(2))]);
-        let Event::Snapshot(9, Ok(state)) = hosted.event().await else { panic!("a snapshot") };
+        let Event::Snapshot(SnapshotId::Core(9), Ok(state)) = hosted.event().await else {
+            panic!("a snapshot")
+        };
         assert_eq!(state[0], 2);
         hosted.apply(&["add", "die_once"]);
         assert_eq!(hosted.done(2).await, [(3, Ok(3)), (4, Ok(103))]);
@@ -256,10 +258,12 @@ fn saving_a_state_without_progress_fails_and_calls_continue() {
         let mut hosted = Hosted::load_as(spec).await;
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
-        hosted.worker.request(WorkerAction::Snapshot(9));
+        hosted.worker.request(WorkerAction::Snapshot(SnapshotId::Core(9)));
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
-        let Event::Snapshot(9, Err(reason)) = hosted.event().await else { panic!("no failure") };
+        let Event::Snapshot(SnapshotId::Core(9), Err(reason)) = hosted.event().await else {
+            panic!("no failure")
+        };
         assert!(reason.to_string().contains("crashes when it saves its state"), "{reason}");
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(3, Ok(3))]);
