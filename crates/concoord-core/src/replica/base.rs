@@ -132,7 +132,7 @@ impl Base {
         let process = member.process.clone().unwrap_or_default();
         let is_new = member.id != self.id() && self.liveness.add_process(member.id, &process);
         if is_new && process != Process::default() {
-            actions.push(Action::Watch(member.id, process));
+            actions.push(Action::WatchProcess(member.id, process));
         }
         is_new
     }

@@ -87,7 +87,7 @@ pub enum Event {
     PeerReached(ReplicaId),
     /// A stream to or from that peer broke. This proves nothing.
     PeerLost(ReplicaId),
-    /// The kernel reports the end of a process that [`Action::Watch`] named. This proves its death.
+    /// The kernel reports the end of a process that [`Action::WatchProcess`] named. This proves its death.
     PeerDead(ReplicaId, Process),
     /// No connection to this address was possible. The flag is true if the host refused it, since
     /// nothing listens there.
@@ -151,7 +151,7 @@ pub enum Action {
     Save(Snapshot),
     /// Watch this process, which belongs to that peer, if it runs on the same host. Report its end
     /// with [`Event::PeerDead`].
-    Watch(ReplicaId, Process),
+    WatchProcess(ReplicaId, Process),
     /// Send this to a peer. It may be lost, but messages to one peer stay in order. A message with
     /// a snapshot ([`Envelope::take_snapshot`](crate::raft::Envelope::take_snapshot)) needs a
     /// connection of its own, and [`Event::SnapshotSent`] reports the result.

@@ -436,7 +436,7 @@ impl World {
                 self.record("disconnected");
                 self.disconnect(connection);
             }
-            Action::Watch(id, process) => {
+            Action::WatchProcess(id, process) => {
                 if !self.is_running(&process) {
                     self.report_death_to(node, id, process);
                 }

@@ -55,7 +55,7 @@ pub(crate) struct Journal {
     load_timeout: Duration,
     /// The state that a new worker starts from; `None` for that after the object was loaded.
     saved_state: Option<Bytes>,
-    /// Earlier bases. Another thread frees them, because this takes long.
+    /// Earlier saved states. Another thread frees them, because this takes long.
     outdated: Vec<Bytes>,
     /// The requests since the saved state.
     requests: Requests,
@@ -101,7 +101,7 @@ pub(crate) struct Journal {
 #[derive(Default)]
 struct Progress {
     /// Whether the worker has received the saved state.
-    base_sent: bool,
+    has_saved_state: bool,
     /// The answers that the worker still owes, in order.
     awaited: VecDeque<Awaited>,
     /// Calls that were woken by a call whose own result is still missing. They are passed to the
@@ -165,7 +165,7 @@ impl Journal {
     /// Starts the journal of a worker that has this state already.
     pub(crate) fn start_from(&mut self, state: Bytes) {
         self.saved_state = Some(state);
-        self.progress.base_sent = true;
+        self.progress.has_saved_state = true;
     }
 
     /// Requests the state after all calls so far, for a migration. It needs no checkpoint, even if
@@ -259,7 +259,7 @@ impl Journal {
         self.outdated.extend(self.saved_state.replace(state));
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
-        self.progress.base_sent = false;
+        self.progress.has_saved_state = false;
         self.is_restoring = true;
         self.is_own_snapshot_pending = false;
 
@@ -287,8 +287,8 @@ impl Journal {
         if self.failed || matches!(first, Some(Awaited::Calls { alone: true, .. })) {
             return NextMessage::Nothing;
         }
-        if !self.progress.base_sent {
-            self.progress.base_sent = true;
+        if !self.progress.has_saved_state {
+            self.progress.has_saved_state = true;
             if let Some(saved_state) = self.saved_state.clone() {
                 self.expect(Awaited::Restored, now);
                 return NextMessage::RestoreState(saved_state);
@@ -367,7 +367,9 @@ impl Journal {
             FromWorker::Done { done, wake_at } => self.receive_done(done, wake_at, now),
             FromWorker::Restored(result) => {
                 self.answered(Awaited::Restored, now)?;
-                if !self.progress.base_sent || self.progress.awaited.contains(&Awaited::Restored) {
+                if !self.progress.has_saved_state
+                    || self.progress.awaited.contains(&Awaited::Restored)
+                {
                     // The core has requested another state since. Only that answer counts.
                     return Ok(None);
                 }
@@ -518,7 +520,7 @@ impl Journal {
         }
     }
 
-    /// Returns earlier bases, to be freed by another thread.
+    /// Returns earlier saved states, to be freed by another thread.
     pub(crate) fn take_outdated(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.outdated)
     }
@@ -529,7 +531,7 @@ impl Journal {
     }
 
     #[cfg(test)]
-    pub(crate) fn base_is(&self, state: &Bytes) -> bool {
+    pub(crate) fn saved_state_is(&self, state: &Bytes) -> bool {
         self.saved_state.as_ref() == Some(state)
     }
 

@@ -448,7 +448,7 @@ impl Driver {
             Action::NewCluster(cluster) => {
                 tracing::info!("NEW CLUSTER {cluster} in {}", disk.location());
             }
-            Action::Watch(id, process) => self.processes.watch(id, process),
+            Action::WatchProcess(id, process) => self.processes.watch(id, process),
             Action::Persist(persist) => disk.storage().persist(persist),
             Action::Save(snapshot) => disk.storage().save(snapshot),
             Action::Serving => {

@@ -346,7 +346,7 @@ impl Cluster {
             Action::Persist(persist) => self.persist(at, persist),
             Action::Save(snapshot) => self.save(at, snapshot),
             Action::Worker(action) => self.ask_worker(at, action),
-            Action::Watch(id, process) => {
+            Action::WatchProcess(id, process) => {
                 let is_running = self.running().into_iter().any(|other| {
                     let processes = self.node(other).processes;
                     self::process(self.options, other, processes) == process

@@ -122,7 +122,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     journal.receive(done(4), Instant::now()).unwrap();
     let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
-    assert!(journal.base_is(&state(true).bytes));
+    assert!(journal.saved_state_is(&state(true).bytes));
     assert_eq!(journal.requests, only_sent(4), "the call that came later");
 }
 
