@@ -73,6 +73,7 @@ use crate::error::FatalError;
 use crate::format::durable::Persist;
 pub use crate::machine::Hosting;
 use crate::peer::PeerMessage;
+use crate::raft::Envelope;
 
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
 const CHECK_TICKS: u64 = 20;
@@ -182,7 +183,7 @@ impl Replica {
             }
             Event::Persisted(number) => self.handle_persisted(number),
             Event::Saved(index, result) => {
-                snapshots.handle_saved(index, result, &mut base.capturing(actions))
+                snapshots.handle_saved(index, result, &mut base.capturing(actions));
             }
             Event::Leave => self.leave(),
         }
@@ -212,7 +213,7 @@ impl Replica {
                     self.actions.answer(connection, Answer::Waiting(reason.to_string()));
                 }
                 None => {
-                    self.requests.handle(connection, request, self.base.facts(), &mut self.actions)
+                    self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
                 }
             },
             Request::Open
@@ -223,7 +224,7 @@ impl Replica {
             | Request::Interface(_)
             | Request::Keys(_)
             | Request::Backup => {
-                self.requests.handle(connection, request, self.base.facts(), &mut self.actions)
+                self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
         }
     }
@@ -244,27 +245,14 @@ impl Replica {
 
     /// Processes a message of a peer.
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, actions, requests, peers, membership, health, .. } = self;
+        let Self { base, actions, requests, membership, health, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
         let now = base.now();
         base.liveness.heard(from, now);
         match message {
-            PeerMessage::Consensus(envelope) => {
-                let is_valid = envelope.from() == from && envelope.to() == base.id();
-                // The peer repeats a request for a read index that gets no answer.
-                let is_ignored = envelope.asks_to_read()
-                    && requests.has_contested_expiration(&base.consensus)
-                    || peers.code().would_misread(&envelope, base.facts());
-                if is_valid
-                    && !is_ignored
-                    && !matches!(base.phase(), Phase::AwaitingGreeting { .. })
-                {
-                    let is_full = health.is_worker_full(base.facts());
-                    base.consensus.receive(envelope, is_full);
-                }
-            }
+            PeerMessage::Consensus(envelope) => self.handle_envelope(from, envelope),
             PeerMessage::ReplicatedIndex(index) => {
                 if base.is_witness() && base.consensus.leader() == Some(from) {
                     base.consensus.set_replicated_index(index);
@@ -301,7 +289,7 @@ impl Replica {
                 membership.handle_refused_request(&request, &reason, actions);
             }
             PeerMessage::Unhealthy(problem) => {
-                health.handle_unhealthy(from, problem, base.facts(), actions)
+                health.handle_unhealthy(from, problem, base.facts(), actions);
             }
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
             PeerMessage::CallCrashed(call) => {
@@ -319,6 +307,20 @@ impl Replica {
                     health.handle_divergence_message(from, epoch, message, base.facts(), actions);
                 self.perform(recovery);
             }
+        }
+    }
+
+    /// Passes a message to the consensus, unless this replica must ignore it.
+    fn handle_envelope(&mut self, from: ReplicaId, envelope: Envelope) {
+        let Self { base, requests, peers, health, .. } = self;
+        let is_valid = envelope.from() == from && envelope.to() == base.id();
+        // The peer repeats a request for a read index that gets no answer.
+        let is_ignored = envelope.asks_to_read()
+            && requests.has_contested_expiration(&base.consensus)
+            || peers.code().would_misread(&envelope, base.facts());
+        if is_valid && !is_ignored && !matches!(base.phase(), Phase::AwaitingGreeting { .. }) {
+            let is_full = health.is_worker_full(base.facts());
+            base.consensus.receive(envelope, is_full);
         }
     }
 

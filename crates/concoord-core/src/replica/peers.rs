@@ -162,7 +162,7 @@ impl Peers {
                 return self.join_through(address, member, view.as_ref());
             }
             Welcome::Peer { member, view: Some(view), .. } => {
-                self.contact_later_members(member, view, facts)
+                self.contact_later_members(member, view, facts);
             }
             Welcome::Unsupported(version) => {
                 let error = facts.config.member.versions.check(*version).err()?;
@@ -279,7 +279,7 @@ impl Peers {
     /// Returns the version for a cluster that this founder creates. A founder that has announced
     /// none may run an older release.
     pub(crate) fn founding_version(&self, facts: Facts<'_>) -> Version {
-        self.founding.common_version(facts).unwrap_or_else(|| facts.config.member.versions.min)
+        self.founding.common_version(facts).unwrap_or(facts.config.member.versions.min)
     }
 
     /// This replica has installed a snapshot, so it no longer needs the replicas that it asked to

@@ -21,7 +21,7 @@ impl Replica {
                 self.base.set_phase(Phase::AwaitingGreeting { until });
             }
             Phase::AwaitingGreeting { until: Some(until) } if facts.now() >= until => {
-                self.bootstrap()
+                self.bootstrap();
             }
             Phase::Joining if self.peers.code().is_loading() => {}
             Phase::Joining if self.peers.must_create_cluster(facts) => self.bootstrap(),
