@@ -121,6 +121,8 @@ fn calls_wait_while_the_vote_of_a_departing_member_is_needed() {
     world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
     world.run_for(4 * SECOND);
     world.crash(3 - leader - workerless, End::Killed);
+    // For two heartbeats, the leader takes the dead member for responsive.
+    world.run_for(SECOND / 5);
     flood(&mut world, 8);
     let most = largest_backlog(&mut world, workerless, 60 * SECOND);
     assert!((UNFINISHED_BYTES_MAX..3 * UNFINISHED_BYTES_MAX).contains(&most), "{most}");
