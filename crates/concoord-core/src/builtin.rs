@@ -27,6 +27,7 @@ pub mod delayqueue;
 pub mod doublebarrier;
 pub mod election;
 pub mod event;
+mod exact_numbers;
 pub mod group_membership;
 pub mod lock;
 pub mod lockingqueue;

@@ -9,7 +9,7 @@ use concoord_protocol::version::Version;
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
-use super::order;
+use super::exact_numbers::{Digits, floor};
 use crate::object::{BoundCall, Output};
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
@@ -147,7 +147,7 @@ fn canonical(value: &Value) -> Result<Value, Exception> {
         Value::Bool(bool) => Value::Int(i64::from(*bool)),
         Value::Float(float) => as_int(*float).map_or(Value::Float(*float), Value::from),
         Value::Complex(real, imaginary) if *imaginary == 0.0 => canonical(&Value::Float(*real))?,
-        Value::Decimal(text) => Value::Decimal(order::Digits::of(text).to_string()),
+        Value::Decimal(text) => Value::Decimal(Digits::of(text).to_string()),
         Value::Tuple(items) => Value::Tuple(items.iter().map(canonical).collect::<Result<_, _>>()?),
         Value::FrozenSet(items) => {
             Value::FrozenSet(items.iter().map(canonical).collect::<Result<_, _>>()?)
@@ -173,7 +173,7 @@ fn unhashable(value: &Value) -> Exception {
 
 /// Returns the int that equals a float, if there is one.
 pub(crate) fn as_int(float: f64) -> Option<BigInt> {
-    (float.is_finite() && float.fract() == 0.0).then(|| order::floor(float))
+    (float.is_finite() && float.fract() == 0.0).then(|| floor(float))
 }
 
 /// Creates Python's `KeyError` for a missing key.
