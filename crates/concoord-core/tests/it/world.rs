@@ -2,8 +2,8 @@
 //! in virtual time. One seed determines the whole run.
 
 pub(crate) mod checks;
+mod client_connections;
 pub(crate) mod clients;
-mod connections;
 pub(crate) mod disk;
 mod inspect;
 mod list_clients;
@@ -29,8 +29,8 @@ use concoord_protocol::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
 use self::checks::Checks;
+use self::client_connections::{Connection, ConnectionEvent};
 use self::clients::{Client, ClientEvent, ClientId};
-use self::connections::{Connection, ConnectionEvent};
 use self::disk::{Disk, End};
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;

@@ -19,7 +19,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::{ConnectionId, ObjectName, Origin};
 use concoord_protocol::value::{Arguments, Value};
 
-use super::connections::LatestCall;
+use super::client_connections::LatestCall;
 use super::{SimEvent, Time, World};
 
 /// The domain name that clients are given. It stands for the addresses of all nodes.
