@@ -6,7 +6,7 @@
 //!    waits for the reply (`pending`), and queues the call (`proposal_queue`).
 //! 2. At the end of the turn, a leader proposes its queue in as few log entries as possible. Any
 //!    other replica forwards its queue to the leader, which queues these commands as its own
-//!    ([`PeerMessage::Forward`]).
+//!    ([`PeerMessage::Forward`](crate::peer::PeerMessage::Forward)).
 //! 3. When the entry is committed, every replica applies it. The session table decides whether the
 //!    call runs ([`crate::machine::session`]).
 //! 4. So every replica with objects computes the reply. The one that the client is connected to

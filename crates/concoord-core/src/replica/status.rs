@@ -61,8 +61,8 @@ impl Replica {
         self.base.machine.state().revocations.get(client_name).copied()
     }
 
-    /// Returns the cluster's [`Config::session_secret`]; `None` if this replica does not have the
-    /// state of the cluster: it is joining, or it is a witness.
+    /// Returns the cluster's [`session_secret`](super::Config::session_secret); `None` if this replica
+    /// does not have the state of the cluster: it is joining, or it is a witness.
     #[must_use]
     pub fn session_secret(&self) -> Option<[u8; 32]> {
         Some(self.base.machine.state().session_secret).filter(|secret| *secret != [0; 32])

@@ -12,10 +12,10 @@
 //! decision. Below, *commit* means that decision, not the commit of an entry in Raft. A *step* is
 //! one operation on an object: a call, a timer that fires, or the end of a session.
 //!
-//! 1. An operator calls [`UPGRADE`](concoord_protocol::message::UPGRADE) with the new code. Once the call is
-//!    applied, the upgrade is *pending*. Replicas still apply entries, but the state machine queues
-//!    (*defers*) all steps of hosted objects. Reads of these objects wait, too. Built-in objects
-//!    and sessions continue.
+//! 1. An operator calls [`Upgrade`](concoord_protocol::operation::Operation::Upgrade) with the new
+//!    code. Once the call is applied, the upgrade is *pending*. Replicas still apply entries, but the
+//!    state machine queues (*defers*) all steps of hosted objects. Reads of these objects wait, too.
+//!    Built-in objects and sessions continue.
 //! 2. Each replica prepares: it copies its hosted objects to a second worker, which migrates them
 //!    to the new code. The replica resends the result to the leader until the upgrade ends.
 //! 3. The leader proposes its decision as [`Command::EndUpgrade`]. A commit needs a successful
