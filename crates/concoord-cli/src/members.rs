@@ -118,8 +118,8 @@ fn list(options: &Options) -> Result<(), Failure> {
     show_cluster(
         &options.cluster.bootstrap(),
         options.timeout.min(ANSWER_TIMEOUT),
-        |view, answers| {
-            say_result(options.json, &to_json(view, answers), &to_text(view, answers));
+        |view, classes, answers| {
+            say_result(options.json, &to_json(view, classes, answers), &to_text(view, answers));
         },
     )
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use concoord::{Attempts, Error, Status, status_of};
 use concoord_protocol::address::Address;
+use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
 use concoord_server::observe::escape;
@@ -14,7 +16,11 @@ use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{grouped, say_result, table};
 use super::parse::{addresses, seconds};
+use super::replica_connection::ReplicaConnection;
 use super::time_text::{ago, in_words, utc};
+
+/// Maximum number of classes in the first line.
+const CLASSES_SHOWN_MAX: usize = 6;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -31,9 +37,13 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut divergences = Vec::new();
-    show_cluster(&options.cluster.bootstrap(), options.timeout, |view, answers| {
+    show_cluster(&options.cluster.bootstrap(), options.timeout, |view, classes, answers| {
         divergences = find_divergences(view, answers);
-        say_result(options.json, &to_json(view, answers), &to_text(view, answers));
+        say_result(
+            options.json,
+            &to_json(view, classes, answers),
+            &to_text(view, classes, answers),
+        );
     })?;
     if divergences.is_empty() {
         return Ok(());
@@ -106,12 +116,12 @@ pub(crate) fn when_and_why(removed: &Removed) -> String {
     format!("{}: {}", ago(removed.at_ms), removed.reason)
 }
 
-/// Requests the status of each member of the cluster that `boot` names, and passes the answers to
-/// `show`. Fails if no member is ready for calls.
+/// Requests the status of each member of the cluster that `boot` names, and passes the [`class_names`]
+/// and the answers to `show`. Fails if no member is ready for calls.
 pub(crate) fn show_cluster(
     boot: &str,
     timeout: Duration,
-    show: impl FnOnce(&View, &[Answered<'_>]),
+    show: impl FnOnce(&View, Option<&[String]>, &[Answered<'_>]),
 ) -> Result<(), Failure> {
     // Any member knows the others, even if it is not ready itself.
     let first = first(boot, timeout)?;
@@ -119,7 +129,7 @@ pub(crate) fn show_cluster(
         return Err(Failure::new(Exit::NotReady, reason(&first)));
     };
     let answers = ask_all(boot, &view, timeout);
-    show(&view, &answers);
+    show(&view, class_names(boot, &answers, timeout).as_deref(), &answers);
     for (member, _, answer) in &answers {
         // A witness may be ready, too, but it serves no calls.
         if !member.witness && answer.as_ref().is_ok_and(|status| status.ready) {
@@ -127,6 +137,34 @@ pub(crate) fn show_cluster(
         }
     }
     Err(Failure::new(Exit::NotReady, reason(&first)))
+}
+
+/// Asks a member for the classes that are not built in. It opens no session, so that looking at a
+/// cluster writes nothing. Returns `None` if no member is ready that knows the request.
+fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Option<Vec<String>> {
+    let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
+    let able = statuses
+        .filter(|it| it.ready && !it.replica.witness && it.replica.versions.max >= Version::V2);
+    let address = &able.max_by_key(|status| status.applied)?.replica.address;
+    let mut connection = ReplicaConnection::open(&with_address(boot, address), timeout).ok()?;
+    connection.send(&Request::ClassNames).ok()?;
+    loop {
+        if let Answer::ClassNames(names) = connection.receive(timeout).ok()? {
+            return Some(names);
+        }
+    }
+}
+
+/// Names the default class, unless it was removed, and the first of the others.
+fn classes_in_words(default: &str, own: &[String]) -> String {
+    let others = own.iter().map(String::as_str).filter(|class| *class != default);
+    let mut all = std::iter::once(default).chain(others).filter(|class| !class.is_empty());
+    let shown = Vec::from_iter(all.by_ref().take(CLASSES_SHOWN_MAX)).join(", ");
+    match all.count() {
+        0 if shown.is_empty() => "only built-in classes".into(),
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
 }
 
 /// Returns why a replica is not ready.
@@ -209,7 +247,7 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
     view.member(latest.leader?).map(|member| &member.address)
 }
 
-fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
+fn to_text(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) -> String {
     let leader = leader(view, answers);
     let head = [
         "REPLICA", "ROLE", "APPLIED", "DIGEST", "SESSIONS", "CLIENTS", "CALLS", "CALLS/S", "UP", "",
@@ -250,7 +288,7 @@ fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
     let class = answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &*s.class));
     let mut text = format!(
         "{}  {}\n{summary}\n\n{}",
-        escape::line(class.unwrap_or("?")),
+        escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
         title(view),
         table(&rows)
     );
@@ -289,12 +327,13 @@ pub(crate) fn title(view: &View) -> String {
     title
 }
 
-pub(crate) fn to_json(view: &View, answers: &[Answered<'_>]) -> Json {
+pub(crate) fn to_json(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) -> Json {
     let leader = leader(view, answers);
     let members: Vec<Json> = answers.iter().map(|answer| member_to_json(answer, leader)).collect();
     let divergences = find_divergences(view, answers);
     json!({
         "object": answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &s.class)),
+        "classes": classes,
         "cluster": view.cluster.to_string(),
         "view": view.number,
         "version": view.version,
@@ -425,8 +464,8 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
-        assert_eq!(to_text(&view, &answers), expected);
-        let json = to_json(&view, &answers);
+        assert_eq!(to_text(&view, None, &answers), expected);
+        let json = to_json(&view, None, &answers);
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
         assert_eq!(json["members"][0]["calls"], 12_345);
@@ -442,7 +481,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             [(&a, Role::Voter, Ok(other)), (&b, Role::Voter, Ok(status(1, &view)))]
         };
         let found = |answers: &[Answered<'_>]| {
-            let listed = to_json(&view, answers)["diverged"].as_array().map(Vec::len);
+            let listed = to_json(&view, None, answers)["diverged"].as_array().map(Vec::len);
             assert_eq!(listed, Some(find_divergences(&view, answers).len()));
             list(&find_divergences(&view, answers))
         };
@@ -455,7 +494,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let reported = answers("objects diverged", 0, 12);
         assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
         let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
-        assert!(to_text(&view, &reported).contains(line));
+        assert!(to_text(&view, None, &reported).contains(line));
     }
 
     #[test]
@@ -472,12 +511,15 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             removed(7, 2, RemovalReason::Silent),
             removed(8, 25, RemovalReason::Left),
         ];
-        let text = to_text(&view, &[]);
+        let text = to_text(&view, None, &[]);
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
         assert_eq!(rows.len(), 1, "{text}");
         assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
         assert!(rows[0].ends_with("2 h ago: no contact within --dead-timeout"), "{text}");
-        assert_eq!(to_json(&view, &[])["removed"][0]["reason"], "no contact within --dead-timeout");
+        assert_eq!(
+            to_json(&view, None, &[])["removed"][0]["reason"],
+            "no contact within --dead-timeout"
+        );
         assert!(text.contains("divergence: none found"));
 
         view.removed = vec![removed(7, 0, RemovalReason::Diverged)];
@@ -490,10 +532,10 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         view.members[1].0.witness = true;
         let witness = view.members[1].0.clone();
         let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
-        let text = to_text(&view, &answers);
+        let text = to_text(&view, None, &answers);
         let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
-        let json = to_json(&view, &answers);
+        let json = to_json(&view, None, &answers);
         assert_eq!(json["members"][0]["role"], "witness");
         assert_eq!(json["members"][0]["digest"], Json::Null);
     }

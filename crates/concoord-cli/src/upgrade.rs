@@ -107,7 +107,8 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     steps.extend(code_change(&changed, old, &new));
     let mut requests = Vec::new();
     if !steps.is_empty() {
-        let changes = plan.changes.clone();
+        let replaces = (!is_version_1).then(|| old.digest());
+        let changes = ClassChanges { replaces, ..plan.changes.clone() };
         requests.push(UpgradeRequest { code: new.clone(), timeout: options.timeout, changes });
     }
     if new.interfaces.is_empty() && !new.is_empty() {
@@ -275,7 +276,12 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     if let Error::Raised(exception) = &error
         && let [Value::Str(reason)] = exception.args.as_slice()
     {
-        let text = format!("{reason}\nThe cluster continues with its previous code.");
+        let state = if request.code.is_empty() && request.changes == ClassChanges::default() {
+            "The classes are removed, but the workers still run: repeat the command to stop them."
+        } else {
+            "The cluster continues with its previous code."
+        };
+        let text = format!("{reason}\n{state}");
         return Err(Failure::new(Exit::Refused, text));
     }
     if error == Error::Interrupted {

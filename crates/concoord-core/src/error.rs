@@ -3,6 +3,7 @@
 #![expect(missing_docs, reason = "the text of each variant describes it")]
 
 use concoord_protocol::address::Address;
+use concoord_protocol::code::UpgradeError;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::version::UnsupportedVersion;
 use thiserror::Error;
@@ -47,6 +48,8 @@ pub enum RestoreError {
     UnnamedObject,
     #[error(transparent)]
     Class(#[from] MissingClass),
+    #[error("the classes don't fit the backup: {0}")]
+    Classes(UpgradeError),
     #[error("the snapshot has no object: it belongs to a witness")]
     MembershipOnly,
     #[error("the snapshot contains objects, and a witness hosts none: start it without --witness")]

@@ -319,8 +319,10 @@ impl Machine {
         match Operation::of(&call.method) {
             Some(operation) => operation.access(),
             None if call.method == INIT => Access::Reset,
-            None if self.is_read_only(call) => Access::Read,
-            None => Access::Write,
+            None => match self.interface_for_client(&call.object.class) {
+                Some(interface) if interface.is_read_only(&call.method) => Access::Read,
+                _ => Access::Write,
+            },
         }
     }
 
@@ -391,6 +393,23 @@ impl Machine {
     /// Returns the interface of that [class](Machine::class).
     pub(crate) fn interface_of(&self, class: &str) -> Option<&Interface> {
         self.class(class).map(|class| class.interface)
+    }
+
+    /// Like [`Machine::interface_of`], but also for a class that the pending upgrade adds: the leader
+    /// may have committed it, and answered the operator.
+    pub(crate) fn interface_for_client(&self, class: &str) -> Option<&Interface> {
+        self.interface_of(class).or_else(|| {
+            let Migration { code, changes, .. } = self.pending_upgrade()?;
+            code.interfaces.iter().chain(&changes.embedded).find(|it| it.class == class)
+        })
+    }
+
+    /// Returns all names of a class, the present one first. It may also be given by the name that the
+    /// pending upgrade assigns.
+    pub(crate) fn names_of<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
+        let mut renamed = self.pending_upgrade().into_iter().flat_map(|it| &it.changes.renamed);
+        let present = renamed.find(|(_, new)| *new == class).map(|(old, _)| old.as_str());
+        self.catalog().names(present.unwrap_or(class)).chain(present.map(|_| class))
     }
 
     /// Returns the migration of the pending upgrade.

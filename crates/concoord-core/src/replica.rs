@@ -222,6 +222,7 @@ impl Replica {
             | Request::Close(_)
             | Request::Cancel(_)
             | Request::Interface(_)
+            | Request::ClassNames
             | Request::Keys(_)
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);

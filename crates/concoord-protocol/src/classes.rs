@@ -75,6 +75,9 @@ pub struct ClassChanges {
     pub removed: BTreeSet<String>,
     /// Whether the objects of removed classes are deleted. If not, they must have none.
     pub deletes_objects: bool,
+    /// The [digest](Code::digest) of the code that the request was made for. If the cluster has other
+    /// code by now, it refuses the request, which might undo another operator's upgrade.
+    pub replaces: Option<u64>,
 }
 
 /// The arguments of [`Operation::Upgrade`](crate::operation::Operation::Upgrade).

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::Address;
 use crate::classes::ClassChanges;
@@ -48,6 +49,12 @@ impl Code {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.interfaces.is_empty() && self.fingerprint.is_empty()
+    }
+
+    /// Returns a hash of the interfaces, the fingerprint and the sources.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        xxh3_64(&postcard::to_stdvec(self).expect("encoding into memory can't fail"))
     }
 
     /// Encodes the code as an argument or a result.
@@ -118,7 +125,9 @@ pub enum UpgradeError {
     NameInUse(String),
     #[error(
         "{name} is a former name of {class}, and clients may still use it: choose another name, or \
-         give that one up with --remove {name}"
+         first give that one up with --remove {name}"
     )]
     FormerName { name: String, class: String },
+    #[error("another upgrade has just changed the code: repeat the command")]
+    Overtaken,
 }

@@ -165,7 +165,7 @@ def normalize(number: int, version: int = VERSION) -> StateRequest:
 
 
 def export(number: int) -> StateRequest:
-    return _state_request(7, number, bytes(4))  # no class changes
+    return _state_request(7, number, bytes(5))  # no class changes
 
 
 CANCELLED = 7

@@ -9,9 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from test_upgrade import FIXED, Site, site, until, with_migration  # noqa: F401 - a fixture
+import test_upgrade
+from test_upgrade import Site, until, with_migration
 
 import concoord
+
+site = test_upgrade.site
 
 # The migration takes long enough to kill a replica meanwhile.
 LEDGER = with_migration("print('migrating')", "sum(range(5_000_000))")

@@ -226,6 +226,7 @@ def test_cluster_without_its_default_class_needs_no_python_and_gains_members(sit
     assert site.json("call", "increment", "--class", "Counter")
     assert "has no default class" in site.error("call", "texts")
     assert site.json("status")["object"] == ""
+    assert site.run("status")[0].startswith("only built-in classes  cluster")
     assert site.json("objects") == [{"class": COUNTER, "name": ""}]
     site.run("snapshot", "save", "../backup")
     site.kill()
@@ -281,6 +282,8 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
         "former_names": ["chat.Room"],
     }
     assert set(listed["code"]) == {"Python", "chat.py", "shop.py", "concoord/object/schedule.py"}
+    assert site.json("status")["classes"] == ["chat.Channel", "shop.Cart", SCHEDULE]
+    assert site.run("status")[0].startswith(f"chat.Channel, shop.Cart, {SCHEDULE}  cluster")
     row = site.run("classes")[0].splitlines()[1].split()
     assert row == ["chat.Channel", "hosted,", "default", "2", "chat.Room"]
     assert not site.json("upgrade", "Cart", where="copy")["upgraded"]

@@ -119,9 +119,7 @@ def test_sets_have_the_same_order_on_old_and_joining_replicas(cluster: Cluster) 
             cluster.kill(turn)
 
 
-def test_backup_keeps_its_default_class(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_backup_keeps_its_default_class(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "tens.py").write_text(TENS)
     cluster.start("tens.TenCounter", 2, folder=tmp_path)
     with concoord.connect(cluster.bootstrap) as c:

@@ -119,7 +119,6 @@ pub mod tokio;
 #[doc(hidden)]
 pub mod transport;
 
-#[doc(hidden)] // Only for the program `concoord`.
 pub use bootstrap::Bootstrap;
 pub use client::{
     CallOptions, Client, Completion, CompletionQueue, Options, PendingCall, PreparedCall,
@@ -143,6 +142,7 @@ pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };
 
+#[doc(hidden)] // Only for the program `concoord`.
 pub use crate::names::resolve;
 
 /// The client without I/O, for the simulation of the core. It is no part of the API.

@@ -176,6 +176,7 @@ impl ClientConnection {
                 | Request::Interface(_)
                 | Request::Status
                 | Request::Admin(_)
+                | Request::ClassNames
                 | Request::Keys(_)
                 | Request::Backup => {
                     panic!("not part of this script")

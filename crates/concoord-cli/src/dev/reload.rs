@@ -62,7 +62,9 @@ async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
             note(format!("The replicas now run the new version of {}.", classes.join(", ")));
             cluster.findings(&classes).await.inspect(|text| note(text));
         }
-    } else if reason.contains(&UpgradeError::InProgress.to_string())
+    } else if [UpgradeError::InProgress, UpgradeError::Overtaken]
+        .iter()
+        .any(|it| reason.contains(&it.to_string()))
         || cluster.current_classes().await? != classes
     {
         return Ok(Attempt::Overtaken);

@@ -105,7 +105,7 @@ impl Plan {
         }
         // A class may get one of its former names back.
         if present(new) != Some(class) {
-            self.check_not_former(new, cluster)?;
+            Self::check_not_former(new, cluster)?;
         }
         let place = self.hosted.iter_mut().find(|class| *class == old);
         *place.ok_or_else(|| refused(UpgradeError::NotRenamable(old.into())))? = new.into();
@@ -129,7 +129,7 @@ impl Plan {
                 self.added.extend((!is_class).then(|| name.into()));
             }
         } else if !is_class {
-            self.check_not_former(name, cluster)?;
+            Self::check_not_former(name, cluster)?;
             check_spelling(name).map_err(|failure| refused(failure.message))?;
             if !name.contains('.') {
                 let text =
@@ -143,10 +143,9 @@ impl Plan {
         Ok(())
     }
 
-    /// Refuses a name that will still stand for another class.
-    fn check_not_former(&self, name: &str, cluster: &Cluster) -> Result<(), Failure> {
-        let is_kept = |name: &str| !self.changes.removed.contains(name);
-        match cluster.names.renamed.get(name).filter(|class| is_kept(name) && is_kept(class)) {
+    /// Refuses a name that stands for another class.
+    fn check_not_former(name: &str, cluster: &Cluster) -> Result<(), Failure> {
+        match cluster.names.renamed.get(name) {
             Some(class) => {
                 Err(refused(UpgradeError::FormerName { name: name.into(), class: class.clone() }))
             }

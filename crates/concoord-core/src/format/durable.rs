@@ -4,6 +4,7 @@
 //! to disk, and returns it after a restart ([`Recovered`]). `docs/internals/disk.md` describes the
 //! files.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -173,6 +174,8 @@ pub struct SnapshotSummary {
     pub time_ms: u64,
     /// The code of the hosted classes.
     pub code: Arc<Code>,
+    /// The present name for each former name of a class.
+    pub renamed: BTreeMap<String, String>,
 }
 
 /// A request to persist data: first the snapshot, if there is one, then the records in order.

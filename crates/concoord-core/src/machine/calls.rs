@@ -174,7 +174,7 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     let is_create = Operation::of(&call.method) == Some(Operation::Create);
     let known = at.state.directory.find(class.name(), &call.object.name);
     if is_create && is_permanent(at.state, known) {
-        return at.finish(id, version1::refuse_creation(&call));
+        return at.finish(id, version1::answer_creation(&call));
     }
     // During an upgrade, either version may run the call, so the worker checks the method instead.
     if !is_create
@@ -222,7 +222,7 @@ fn watch(
     // A watch that began under version 1 may still end.
     if at.state.view.version >= Version::V2
         && !watch_calls::is_end(arguments)
-        && !objects.sends_changes(class.name())
+        && !objects.sends_changes(class)
     {
         let class = class.interface.class_name();
         let words = format!("{class} sends no changes, so it can't be watched");
@@ -289,7 +289,7 @@ fn query(
         (Operation::ListHeld, _) => Ok(queries::held(state, arguments)),
         (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes())),
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
-        (Operation::GetInterfaces, _) => Ok(queries::interfaces(state)),
+        (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (other, _) => unreachable!("{other:?} is no query"),
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use concoord_protocol::call::Refusal;
-use concoord_protocol::classes::{ClassChanges, ClassKind};
+use concoord_protocol::classes::{ClassChanges, ClassKind, Interfaces};
 use concoord_protocol::code::{Code, UpgradeError};
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::version::Version;
@@ -29,6 +29,8 @@ pub(crate) struct Catalog {
     pub(crate) embedded: Vec<Interface>,
     /// The present name for each former name.
     pub(super) renamed: BTreeMap<String, String>,
+    /// See [`Interfaces::kept`].
+    pub(super) kept: BTreeMap<String, String>,
     /// The default class that was removed. It is the default again if it returns, since clients
     /// that connected before its removal don't name it in their calls.
     pub(super) removed_default: String,
@@ -76,7 +78,7 @@ impl Catalog {
     }
 
     /// Returns the hosted classes, then the embedded ones.
-    pub(super) fn own_classes(&self) -> impl Iterator<Item = FoundClass<'_>> {
+    pub(crate) fn own_classes(&self) -> impl Iterator<Item = FoundClass<'_>> {
         let of = |kind| move |interface| FoundClass { kind, interface };
         let hosted = self.code.interfaces.iter().map(of(ClassKind::Hosted));
         hosted.chain(self.embedded.iter().map(of(ClassKind::Embedded)))
@@ -93,19 +95,30 @@ impl Catalog {
         std::iter::once(class).chain(self.former_names(class))
     }
 
-    /// Whether the cluster needs workers. They stay after its last hosted class was removed, until
-    /// the code is empty, too.
+    /// Returns what clients need to find a class by any of its names.
+    pub(super) fn interfaces(&self) -> Interfaces {
+        let own = self.own_classes().map(|class| class.interface.clone()).collect();
+        Interfaces { own, renamed: self.renamed.clone(), kept: self.kept.clone() }
+    }
+
+    /// Whether the cluster needs workers. They outlive the last hosted class, to end its parked
+    /// calls. A second upgrade, to empty code, stops them.
     pub(super) fn has_worker(&self) -> bool {
         !self.code.is_empty()
     }
 
-    /// Whether each read-only method of `old` is read-only here, too, in a class of the same name.
-    pub(crate) fn keeps_read_only_methods(&self, old: &Self) -> bool {
-        old.own_classes().all(|old| {
-            let new = self.own_classes().find(|new| new.name() == old.name());
-            let mut read_only = old.interface.methods.iter().filter(|method| method.read_only);
-            read_only.all(|method| new.is_some_and(|new| new.interface.is_read_only(&method.name)))
-        })
+    /// Whether requests that were routed and authorized under `old` are still right. They are not if
+    /// a name has gone, or a read-only method has gone or writes.
+    pub(crate) fn keeps_requests_of(&self, old: &Self) -> bool {
+        // Clients learn the default class in the welcome.
+        self.default_class == old.default_class
+            && old.renamed.keys().all(|name| self.renamed.contains_key(name))
+            && old.own_classes().all(|old| {
+                let new = self.own_classes().find(|new| new.name() == old.name());
+                let mut read_only = old.interface.methods.iter().filter(|method| method.read_only);
+                read_only
+                    .all(|method| new.is_some_and(|new| new.interface.is_read_only(&method.name)))
+            })
     }
 
     /// Tells a client that the cluster lacks a class, and what to do.
@@ -146,7 +159,7 @@ impl Catalog {
         changes: &ClassChanges,
         is_built_in: impl Fn(&str) -> bool,
     ) -> Result<Self, UpgradeError> {
-        let mut next = Self { code: Arc::clone(code), ..self.clone() };
+        let mut next = Self { code: Arc::clone(code), kept: BTreeMap::new(), ..self.clone() };
         for name in &changes.removed {
             let is_class = self.own_classes().any(|class| class.name() == name);
             if is_class && code.has(name) || changes.renamed.contains_key(name) {
@@ -192,17 +205,25 @@ impl Catalog {
         if code.is_empty() && !self.code.interfaces.is_empty() {
             return Err(UpgradeError::InvalidRequest);
         }
-        next.check_names(is_built_in)?;
+        self.check_names_in(&next, is_built_in)?;
+        next.kept = self.interfaces().kept_in(&next.interfaces());
         if next.own_classes().any(|class| class.name() == next.removed_default) {
             next.default_class = std::mem::take(&mut next.removed_default);
         }
         Ok(next)
     }
 
-    fn check_names(&self, is_built_in: impl Fn(&str) -> bool) -> Result<(), UpgradeError> {
+    fn check_names_in(
+        &self,
+        next: &Self,
+        is_built_in: impl Fn(&str) -> bool,
+    ) -> Result<(), UpgradeError> {
         let mut names = BTreeSet::new();
-        for name in self.own_classes().map(FoundClass::name) {
-            if let Some(class) = self.renamed.get(name) {
+        for name in next.own_classes().map(FoundClass::name) {
+            // Calls that are on their way were authorized for the class that had the name. So it
+            // can't be given up and taken in one upgrade.
+            let class = next.renamed.get(name).or_else(|| self.renamed.get(name));
+            if let Some(class) = class.filter(|class| next.resolve(class) != name) {
                 return Err(UpgradeError::FormerName { name: name.into(), class: class.clone() });
             }
             if name.is_empty() || is_built_in(name) || !names.insert(name) {
@@ -216,7 +237,7 @@ impl Catalog {
 /// Checks that a program can run these embedded classes. It may have more classes and methods.
 ///
 /// # Errors
-/// If it lacks a class, or has a method that is missing or takes other arguments.
+/// If it lacks a class, or a method, or its method takes other arguments.
 pub(crate) fn check_registered(
     embedded: &[Interface],
     classes: &Classes,

@@ -147,7 +147,8 @@ impl IdempotencyKeys {
 /// Returns the hash of a request for each name of its class, since the class may be renamed between
 /// two attempts. The first name of the default class is the empty one.
 fn hashes<'a>(call: &'a Call, catalog: &'a Catalog) -> impl Iterator<Item = u64> {
-    let is_default = catalog.resolve(&call.object.class) == catalog.default_class;
+    let class = catalog.resolve(&call.object.class);
+    let is_default = class == catalog.default_class || class == catalog.removed_default;
     is_default.then_some("").into_iter().chain(catalog.names(&call.object.class)).map(|class| {
         let parts = [class.as_bytes(), call.object.name.as_bytes(), call.method.as_bytes()];
         let seed = parts.iter().fold(call.thread, |seed, part| xxh3_64_with_seed(part, seed));

@@ -11,6 +11,7 @@ use concoord_protocol::version::Version;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::applying::{Applying, Effect, RESULT_LIMIT, outcome_of, raised};
+use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
 use super::state::State;
 use super::waits::Due;
@@ -42,20 +43,28 @@ impl Objects {
         self.instances.get(&id?).map(AsRef::as_ref)
     }
 
-    /// Creates an object in its initial state; `None` if the class is a hosted one.
+    /// Creates an object in its initial state; `None` if this program lacks the class.
     fn fresh(&self, class: &str) -> Option<Box<dyn Object>> {
         self.classes.get(class).map(Class::create)
     }
 
     /// Describes an object. If it does not exist, describes a new one of that class.
-    pub(super) fn describe(&self, id: Option<ObjectId>, class: &str) -> Vec<(&'static str, Value)> {
+    pub(super) fn describe(
+        &self,
+        id: Option<ObjectId>,
+        class: FoundClass<'_>,
+    ) -> Vec<(&'static str, Value)> {
+        // This program may have registered a class of the same name, and the others not.
+        if class.is_hosted() {
+            return Vec::new();
+        }
         let found = self.get(id).map(Object::describe);
-        found.or_else(|| Some(self.fresh(class)?.describe())).unwrap_or_default()
+        found.or_else(|| Some(self.fresh(class.name())?.describe())).unwrap_or_default()
     }
 
     /// Whether objects of that class send changes. Those of hosted classes do.
-    pub(super) fn sends_changes(&self, class: &str) -> bool {
-        self.fresh(class).is_none_or(|object| object.sends_changes())
+    pub(super) fn sends_changes(&self, class: FoundClass<'_>) -> bool {
+        class.is_hosted() || self.fresh(class.name()).is_some_and(|object| object.sends_changes())
     }
 
     /// Whether the fencing token is valid: what was acquired with it is still held.

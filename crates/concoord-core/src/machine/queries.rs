@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use concoord_protocol::call::{ObjectName, SessionId};
-use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary, Interfaces};
+use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::value::{Arguments, Exception, Value};
 
 use super::catalog::FoundClass;
@@ -54,12 +54,6 @@ pub(super) fn classes(state: &State, classes: &Classes) -> Value {
     list.to_value()
 }
 
-/// Returns the interfaces of the classes that are not built-in.
-pub(super) fn interfaces(state: &State) -> Value {
-    let own = state.catalog.own_classes().map(|class| class.interface.clone()).collect();
-    Interfaces { own, renamed: state.catalog.renamed.clone() }.into_value()
-}
-
 /// Lists names, those of the default class first. The first argument selects a class. The second one
 /// is the last pair of the previous reply.
 pub(super) fn names(state: &State, arguments: &Arguments) -> Value {
@@ -103,7 +97,7 @@ pub(super) fn describe(
         ("parked", Value::from(id.map_or(0, |id| state.waits.at(id).len()))),
         ("watchers", Value::from(id.map_or(0, |id| state.watches.count(id)))),
     ];
-    fields.extend(objects.describe(id, class.name()));
+    fields.extend(objects.describe(id, class));
     let parties = id.and_then(|id| parties(state, |object| object == id).remove(&id));
     fields.extend(describe_parties(state, parties.unwrap_or_default()));
     Ok(as_dict(fields))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_protocol::builtin;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, UpgradeId};
@@ -90,16 +91,16 @@ impl Snapshot {
     /// rules of the latest version, which the backup has from now on.
     ///
     /// # Errors
-    /// If this version can't decode the state.
+    /// If this version can't decode the state, or a name of the new code is in use.
     pub fn replace_code(
         &mut self,
         default_class: &str,
         code: Arc<Code>,
     ) -> Result<Migration, RestoreError> {
         let (mut state, objects) = State::decode(&self.state, default_class)?;
-        let catalog = Arc::make_mut(&mut state.catalog);
-        catalog.code = Arc::clone(&code);
-        catalog.renamed.retain(|old, _| !code.has(old));
+        let is_built_in = |name: &str| builtin::interface(name).is_some();
+        let catalog = state.catalog.changed(&code, &ClassChanges::default(), is_built_in);
+        state.catalog = Arc::new(catalog.map_err(RestoreError::Classes)?);
         state.view.version = Versions::SUPPORTED.max;
         self.state = state.encode(&objects);
         Ok(state.migration_to(code, Duration::MAX))
@@ -165,7 +166,14 @@ impl State {
     pub(crate) fn summary(self) -> SnapshotSummary {
         let Self { view, sessions, time_ms, calls, catalog, .. } = self;
         let code = Arc::clone(&catalog.code);
-        SnapshotSummary { view, sessions: sessions.len(), calls, time_ms, code }
+        SnapshotSummary {
+            view,
+            sessions: sessions.len(),
+            calls,
+            time_ms,
+            code,
+            renamed: catalog.renamed.clone(),
+        }
     }
 
     fn encode(&self, objects: &[(ObjectId, Bytes)]) -> Bytes {

@@ -74,7 +74,13 @@ fn check_request(
     let code = if is_same { Arc::clone(&catalog.code) } else { Arc::new(code) };
     let migration = Migration { changes, ..state.migration_to(code, timeout) };
     let next = next_catalog(state, classes, &migration)?;
-    Ok((next != **catalog).then_some(migration))
+    if next == **catalog {
+        return Ok(None);
+    }
+    if migration.changes.replaces.is_some_and(|digest| digest != catalog.code.digest()) {
+        return Err(UpgradeError::Overtaken);
+    }
+    Ok(Some(migration))
 }
 
 /// Returns the catalog after that migration, if no object would be deleted by accident.

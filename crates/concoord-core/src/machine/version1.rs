@@ -15,6 +15,7 @@ use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +90,7 @@ pub(super) fn may_upgrade(catalog: &Catalog, request: &UpgradeRequest) -> bool {
     catalog.has_worker()
         && request.code.classes() == catalog.code.classes()
         && request.changes == ClassChanges::default()
+        && request.code.fingerprint.package_rule().first_version() == Version::V1
 }
 
 /// Leaves no embedded class in the catalog but the default class, since the state can't name others.
@@ -99,7 +101,7 @@ pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
 }
 
 /// Answers a request to create the default object: it exists, so the worker is not asked.
-pub(super) fn refuse_creation(call: &Call) -> Outcome {
+pub(super) fn answer_creation(call: &Call) -> Outcome {
     match Arguments::decode(&call.arguments) {
         Ok(_) => outcome_of(Ok(Value::Bool(false))),
         Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),

@@ -172,9 +172,7 @@ impl Replica {
     /// Closes all client connections if a read-only method now writes, or if it or its class has
     /// gone. The clients then resend their calls, which are authorized and routed anew.
     fn disconnect_if_read_only_changed(&mut self, old: &Catalog) {
-        let new = self.base.machine.catalog();
-        // Clients learn the default class in the welcome.
-        if !new.keeps_read_only_methods(old) || new.default_class != old.default_class {
+        if !self.base.machine.catalog().keeps_requests_of(old) {
             self.requests.disconnect_all(&mut self.actions);
         }
     }

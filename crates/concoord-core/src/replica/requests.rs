@@ -128,6 +128,11 @@ impl Requests {
                 self.reads.push(connection, ReadKind::Backup);
                 Ok(())
             }
+            Request::ClassNames => {
+                let names = facts.machine.catalog().own_classes().map(|class| class.name().into());
+                actions.answer(connection, Answer::ClassNames(names.collect()));
+                Ok(())
+            }
             // The replica or the server has answered these.
             Request::Status | Request::Admin(_) | Request::Keys(_) => Ok(()),
         };

@@ -264,7 +264,9 @@ impl Snapshots {
         let is_wanted = is_due && !is_pausing || !self.backups.is_empty();
         let is_needed =
             has_peer_asked && !is_pausing || is_wanted && parts.machine.pending_upgrade().is_none();
-        if is_needed && is_valid && self.capture.is_none() {
+        // The last worker of a cluster may still owe results, which no snapshot of it would add.
+        let is_complete = parts.machine.has_worker() || parts.machine.steps().count() == 0;
+        if is_needed && is_valid && is_complete && self.capture.is_none() {
             // With sets, all replicas must capture the state at the same index.
             if self.has_sets(parts.machine) {
                 self.checkpoints.is_wanted = true;

@@ -151,7 +151,7 @@ impl Replica {
     /// Returns the present name of a class, then its former ones. The empty name is the default
     /// class.
     pub fn names_of<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
-        self.base.machine.catalog().names(class)
+        self.base.machine.names_of(class)
     }
 
     /// Returns the interface of a class. The empty name is the class of the default object.

@@ -21,6 +21,8 @@ pub struct Interfaces {
     pub own: Vec<Interface>,
     /// The present name for each former name.
     pub renamed: BTreeMap<String, String>,
+    /// Short names that a later class has, too, each with the class that it meant before.
+    pub kept: BTreeMap<String, String>,
 }
 
 /// Which class a short name means if several have it.
@@ -30,7 +32,8 @@ pub enum Prefer {
     Nothing,
     /// The built-in one, in upper or lower case, as in the commands that call objects.
     BuiltIn,
-    /// The first of [`Interfaces::all`], as in the paths of the gateway.
+    /// The one that had it first, as in the paths of the gateway. Among the classes that the cluster
+    /// was founded with, that is the first of [`Interfaces::all`].
     First,
 }
 
@@ -78,6 +81,9 @@ impl Interfaces {
         if let (Prefer::BuiltIn, Some(class)) = (prefer, built_in) {
             return Ok(class);
         }
+        if let (Prefer::First, Some(class)) = (prefer, self.kept.get(name)) {
+            return Ok(class);
+        }
         // A class that has moved to another module counts once.
         let matching = self.all().filter_map(|Interface { class, .. }| {
             let mut names = std::iter::once(class.as_str()).chain(self.former_names(class));
@@ -108,15 +114,28 @@ impl Interfaces {
         })
     }
 
-    /// Encodes this as a [`Code`] with only interfaces. Former names follow it, if there are any:
+    /// Returns what [`Interfaces::kept`] must be after a change to `next`, so that each short name
+    /// means the same class for as long as that exists.
+    #[must_use]
+    pub fn kept_in(&self, next: &Self) -> BTreeMap<String, String> {
+        let names = self.all().map(|it| &it.class).chain(self.renamed.keys());
+        let kept = names.map(|name| short(name)).filter_map(|name| {
+            let class = &next.get(&self.find(name, Prefer::First).ok()?.class)?.class;
+            let is_taken = next.find(name, Prefer::First).is_ok_and(|it| it.class != *class);
+            is_taken.then(|| (name.into(), class.clone()))
+        });
+        kept.collect()
+    }
+
+    /// Encodes this as a [`Code`] with only interfaces. The other names follow it, if there are any:
     /// release 2.0 ignores these bytes.
     #[must_use]
     pub fn into_value(self) -> Value {
         let code = Code { interfaces: self.own, ..Code::default() };
-        if self.renamed.is_empty() {
+        if self.renamed.is_empty() && self.kept.is_empty() {
             code.to_value()
         } else {
-            super::to_value(&(code, self.renamed))
+            super::to_value(&(code, self.renamed, self.kept))
         }
     }
 
@@ -125,9 +144,9 @@ impl Interfaces {
     pub fn from_value(value: &Value) -> Option<Self> {
         let Value::Bytes(bytes) = value else { return None };
         let (code, rest) = postcard::take_from_bytes::<Code>(bytes).ok()?;
-        let renamed =
-            if rest.is_empty() { BTreeMap::new() } else { postcard::from_bytes(rest).ok()? };
-        Some(Self { own: code.interfaces, renamed })
+        let (renamed, kept) =
+            if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest).ok()? };
+        Some(Self { own: code.interfaces, renamed, kept })
     }
 }
 
@@ -145,6 +164,7 @@ mod tests {
         Interfaces {
             own: own.map(|class| Interface { class: class.into(), ..Interface::default() }).into(),
             renamed: renamed.map(|(old, new)| (old.into(), new.into())).into(),
+            kept: BTreeMap::new(),
         }
     }
 
@@ -178,6 +198,23 @@ mod tests {
         assert_eq!(cluster.resolve("Lock", Prefer::BuiltIn), Ok(builtin::LOCK));
         assert_eq!(cluster.resolve("lock", Prefer::BuiltIn), Ok(builtin::LOCK));
         assert!(cluster.resolve("Lock", Prefer::Nothing).is_err());
+    }
+
+    #[test]
+    fn short_name_stays_with_its_class_when_another_one_gets_it() {
+        let (before, mut after) = (cluster(), cluster());
+        for class in ["late.Map", "late.Room", "late.New"] {
+            after.own.insert(0, Interface { class: class.into(), ..Interface::default() });
+        }
+        after.kept = before.kept_in(&after);
+        for (name, class) in
+            [("Map", "concoord.object.map.Map"), ("Room", "chat.Channel"), ("New", "late.New")]
+        {
+            assert_eq!(after.find(name, Prefer::First).unwrap().class, class);
+        }
+        let unchanged = Interfaces { kept: BTreeMap::new(), ..after.clone() };
+        assert_eq!(after.kept_in(&unchanged), after.kept);
+        assert_eq!(Interfaces::from_value(&after.clone().into_value()), Some(after));
     }
 
     #[test]

@@ -50,6 +50,9 @@ pub enum Request {
     /// Change the key file of this replica. [`Answer::Admin`] follows. The server handles this
     /// itself, so keys never enter the log.
     Keys(KeyChange),
+    /// Return the names of the hosted and the embedded classes. Unlike a call, this needs no
+    /// session. [`Answer::ClassNames`] follows. A replica of release 2.0 closes the connection.
+    ClassNames,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -176,6 +179,8 @@ pub enum Answer {
     /// The password of a new session, for [`ClientHello::password`](super::ClientHello::password).
     /// The server sends it right before [`Answer::Opened`].
     Password(SessionPassword),
+    /// The names of the hosted classes, then those of the embedded ones.
+    ClassNames(Vec<String>),
 }
 
 /// The status of a replica and its cluster.

@@ -73,7 +73,7 @@ impl Authorizer {
 
     pub(crate) fn check(&self, request: &Request) -> Result<(), Denial> {
         match request {
-            Request::Open | Request::Interface(_) | Request::Status => Ok(()),
+            Request::Open | Request::Interface(_) | Request::ClassNames | Request::Status => Ok(()),
             Request::Call(call) => {
                 self.check_session(call.session)?;
                 self.check_call(call)

@@ -110,9 +110,9 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
     object.class.clone_from(&backup.metadata.class);
     let named = &mut object.worker.classes;
     if !named.is_empty() {
-        let saved = backup.snapshot.summary()?.code;
-        named.retain(|class| !saved.has(class));
-        named.splice(..0, saved.classes());
+        let saved = backup.snapshot.summary()?;
+        named.retain(|class| !saved.code.has(class) && !saved.renamed.contains_key(class));
+        named.splice(..0, saved.code.classes());
     }
     Ok(())
 }

@@ -81,7 +81,11 @@ impl WorkerSwitch {
     pub(crate) fn request(&mut self, action: WorkerAction) {
         match action {
             WorkerAction::Code(CodeAction::Load(..)) | WorkerAction::Restore(_) => {
-                self.cancel_migration();
+                let committed = self.cancel_migration();
+                // The core assumes that the worker has the code of the last commit.
+                if let (Some(code), WorkerAction::Restore(_)) = (committed, &action) {
+                    self.load(code, &self.default_class());
+                }
                 // Only reads are left in the queue. They must see the restored state, so this
                 // request goes first.
                 self.waiting.push_front(action);
@@ -176,18 +180,15 @@ impl WorkerSwitch {
     }
 
     /// Cancels the migration and all waiting requests except reads. The state that follows replaces
-    /// their effects.
-    fn cancel_migration(&mut self) {
+    /// their effects. Returns the code of the last cancelled commit.
+    fn cancel_migration(&mut self) -> Option<Arc<Code>> {
         self.next = None;
-        // The core assumes that the worker has the code of the last commit.
         let committed = self.waiting.iter().rev().find_map(|action| {
             let WorkerAction::Code(CodeAction::Commit(code)) = action else { return None };
             Some(Arc::clone(code))
         });
         self.waiting.retain(|action| matches!(action, WorkerAction::Read { .. }));
-        if let Some(code) = committed {
-            self.load(code, &self.default_class());
-        }
+        committed
     }
 
     fn replace(&mut self, worker: Option<Worker>) {

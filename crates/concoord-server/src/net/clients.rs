@@ -220,7 +220,7 @@ impl Clients {
             self.inbox.wake();
             return Ok(());
         }
-        if matches!(request, Request::Interface(_) | Request::Status)
+        if matches!(request, Request::Interface(_) | Request::ClassNames | Request::Status)
             && identity.client_name().is_some()
         {
             let queries = &self.usage_of(identity).queries;

@@ -148,6 +148,7 @@ impl Session {
             | Answer::Closed(_)
             // Answers to operators and backups, which have no session.
             | Answer::Admin(_)
+            | Answer::ClassNames(_)
             | Answer::Backup(..)
             | Answer::Part(_)
             | Answer::NoBackup(_) => {}

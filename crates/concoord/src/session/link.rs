@@ -231,6 +231,8 @@ impl Session {
         let Link::Connecting { address, .. } = &self.link else { return };
         // A replica in this process that has ended never returns.
         if self.route.bootstrap().local.as_ref().is_some_and(MemoryConnector::is_closed) {
+            // Holders must learn of their loss, which closing alone does not report.
+            self.end_session();
             return self.close();
         }
         if error.kind() != io::ErrorKind::ConnectionRefused {

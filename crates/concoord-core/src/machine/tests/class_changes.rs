@@ -223,7 +223,13 @@ fn request_that_loses_a_class_or_confuses_names_is_refused() {
     let former = UpgradeError::FormerName { name: "a.Second".into(), class: "b.Two".into() };
     for (classes, changes, error) in [
         (&["a.First"][..], none(), UpgradeError::ClassLost("b.Two".into())),
-        (&["a.First", "b.Two", "a.Second"], none(), former),
+        (&["a.First", "b.Two", "a.Second"], none(), former.clone()),
+        (&["a.First", "b.Two", "a.Second"], removing("a.Second", false), former),
+        (
+            &["a.First", "b.Two", "c.New"],
+            ClassChanges { replaces: Some(1), ..none() },
+            UpgradeError::Overtaken,
+        ),
         (&["a.First", "b.Two", LOCK], none(), UpgradeError::NameInUse(LOCK.into())),
         (&["b.Two"], renaming("a.First", "b.Two"), UpgradeError::NameInUse("b.Two".into())),
         (&["a.First", "b.Two"], removing(LOCK, true), UpgradeError::NotRemovable(LOCK.into())),
@@ -237,7 +243,9 @@ fn request_that_loses_a_class_or_confuses_names_is_refused() {
         harness.request(classes, changes);
         harness.assert_refused(&error);
     }
-    harness.change(&["a.First", "b.Two", "a.Second"], removing("a.Second", false));
+    harness.change(&["a.First", "b.Two"], removing("a.Second", false));
+    let replaces = Some(harness.machine.code().digest());
+    harness.change(&["a.First", "b.Two", "a.Second"], ClassChanges { replaces, ..none() });
 }
 
 #[test]
@@ -289,6 +297,23 @@ fn embedded_class_has_only_the_methods_that_the_cluster_knows() {
 
     harness.change(&[], removing("a.Tally", true));
     assert_eq!(harness.machine.capture().objects.len(), 1);
+}
+
+#[test]
+fn hosted_class_ignores_a_registered_one_of_its_name() {
+    let mut harness = Harness::of(with_tally);
+    harness.change(&["a.Tally"], ClassChanges::default());
+    harness.call(1, 1, &object("a.Tally", "x"), Operation::Watch.method());
+    assert!(matches!(harness.replies()[0].2, Outcome::Returned(_)));
+}
+
+#[test]
+fn replica_that_lags_behind_the_commit_authorizes_the_new_names() {
+    let mut harness = Harness::of(hosting);
+    harness.request(&["b.One", "a.Second"], renaming("a.First", "b.One"));
+    let read = Call { object: object("b.One", ""), method: "look".into(), ..Call::default() };
+    assert_eq!(harness.machine.access(&read), Access::Read);
+    assert_eq!(Vec::from_iter(harness.machine.names_of("b.One")), ["a.First", "b.One"]);
 }
 
 #[test]

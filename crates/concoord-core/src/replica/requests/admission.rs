@@ -37,7 +37,11 @@ impl Requests {
         if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
             && let Err(refusal) = interface_for_client(wanted, facts.machine)
         {
-            return Welcome::Refused(refusal.to_string());
+            // A replica that is cut off may have missed the upgrade that added the class.
+            return match not_ready {
+                Some(reason) => Welcome::NotYet(reason.to_string()),
+                None => Welcome::Refused(refusal.to_string()),
+            };
         }
         let leader = facts.serving_leader().and_then(|leader| view.member(leader));
         Welcome::Client {
@@ -87,15 +91,12 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     })
 }
 
-/// Returns the interface of a class, or tells the client that there is none. That of a pending
-/// upgrade counts: the leader may have committed it, and answered the operator.
+/// Returns the interface of a class, or tells the client that there is none.
 pub(super) fn interface_for_client<'a>(
     class: &str,
     machine: &'a Machine,
 ) -> Result<&'a Interface, Refusal> {
-    let pending = machine.pending_upgrade().into_iter();
-    let mut pending = pending.flat_map(|it| it.code.interfaces.iter().chain(&it.changes.embedded));
-    let found = machine.interface_of(class).or_else(|| pending.find(|it| it.class == class));
+    let found = machine.interface_for_client(class);
     found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
 }
 

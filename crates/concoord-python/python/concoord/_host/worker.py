@@ -295,7 +295,12 @@ class Host:
             raise
         except BaseException as error:
             message = f"the new code can't restore the objects:\n{_traceback.user_text(error)}"
-            if "Can't get attribute" in str(error):
+            if isinstance(error, ModuleNotFoundError):
+                message += (
+                    "\nStored values have classes of that module. For this upgrade, keep a module "
+                    "of that name that imports them, and import it in the new one."
+                )
+            elif "Can't get attribute" in str(error):
                 message += "\nIf you renamed that class, add `OldName = NewName` for this upgrade."
             raise MigrationError(message) from error
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}

@@ -64,6 +64,7 @@ fn calls(requests: &[Request]) -> Vec<(u64, u64)> {
     let call = |request: &Request| match request {
         Request::Call(call) => Some((call.sequence, call.acked)),
         Request::Open
+        | Request::ClassNames
         | Request::Keys(_)
         | Request::KeepAlive(_)
         | Request::Acknowledge { .. }
