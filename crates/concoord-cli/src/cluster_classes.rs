@@ -7,8 +7,7 @@ use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 
-use super::exit::{Exit, Failure};
-use super::objects::unexpected_answer;
+use super::exit::{Exit, Failure, unexpected_answer};
 
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {

@@ -90,6 +90,10 @@ impl Failure {
     }
 }
 
+pub(crate) fn unexpected_answer() -> Failure {
+    Failure::failed("the replica sent an unexpected answer: it has another version")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
-use super::exit::{EXIT_CODES, Failure};
+use super::exit::{EXIT_CODES, Failure, unexpected_answer};
 use super::holders;
 use super::output::{say_result, table, text};
 use super::parse::seconds;
@@ -166,8 +166,4 @@ fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), 
     let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };
     say_result(options.json, &json!({ "removed": existed }), &done);
     Ok(())
-}
-
-pub(crate) fn unexpected_answer() -> Failure {
-    Failure::failed("the replica sent an unexpected answer: it has another version")
 }

@@ -17,20 +17,17 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
-use concoord_server::hosting::local_code;
-use concoord_server::node::config::WorkerSpec;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-pub(crate) use self::new_code::CLASS_PART;
-use self::plan::{Cluster, Plan};
+pub(crate) use self::new_code::{CLASS_PART, local_code};
+use self::plan::{Cluster, Plan, Wanted};
 use super::cluster_classes;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say_result};
 use super::parse::{addresses, package_rule, seconds};
 use super::python;
-use super::runtime::runtime;
 
 /// How long the cluster may take to answer, besides the time of the migration.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,7 +80,9 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
     let cluster = Cluster { code, names, list: list.unwrap_or_default() };
-    let plan = Plan::new(options, &cluster)?;
+    let Options { classes, rename, remove, delete_objects, .. } = options;
+    let wanted = Wanted { classes, rename, remove, delete_objects: *delete_objects };
+    let plan = Plan::new(&wanted, &cluster)?;
     if plan.changes_classes() && is_version_1 {
         let text = format!(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
@@ -250,13 +249,6 @@ fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
 fn versions<'a>(name: &str, old: &'a Code, new: &'a Code) -> Option<(&'a str, &'a str)> {
     let from = old.fingerprint.get(name).filter(|_| !new.sources.contains_key(name))?;
     Some((from, new.fingerprint.get(name)?))
-}
-
-/// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
-pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
-    runtime()?
-        .block_on(local_code::inspect(spec))
-        .map_err(|error| Failure::new(Exit::Object, error))
 }
 
 /// Requests the upgrade and waits for its end. Ctrl-C cancels it.

@@ -2,13 +2,13 @@
 
 mod names;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::names::{Interfaces, NameError, Prefer, READY_MADE};
+pub use crate::code::ClassChanges;
 use crate::code::Code;
 use crate::interface::Interface;
 use crate::value::{Arguments, Value};
@@ -61,23 +61,6 @@ impl ClassList {
     pub fn from_value(value: &Value) -> Option<Self> {
         from_value(value)
     }
-}
-
-/// What an upgrade does to the classes, besides replacing the code. A hosted class is added by
-/// being in the new code.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClassChanges {
-    /// Embedded classes to add, or to give this interface.
-    pub embedded: Vec<Interface>,
-    /// The new name for each of these hosted classes. The new code has the class under that name.
-    pub renamed: BTreeMap<String, String>,
-    /// Classes to remove, and former names to give up.
-    pub removed: BTreeSet<String>,
-    /// Whether the objects of removed classes are deleted. If not, they must have none.
-    pub deletes_objects: bool,
-    /// The [digest](Code::digest) of the code that the request was made for. If the cluster has other
-    /// code by now, it refuses the request, which might undo another operator's upgrade.
-    pub replaces: Option<u64>,
 }
 
 /// The arguments of [`Operation::Upgrade`](crate::operation::Operation::Upgrade).

@@ -1,7 +1,7 @@
 //! The code of the hosted classes. It is part of the replicated state, so the log determines which
 //! code runs each call. The module `upgrades` describes how it changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::Address;
-use crate::classes::ClassChanges;
 use crate::error::ExternalError;
 use crate::fingerprint::Fingerprint;
 use crate::interface::Interface;
@@ -91,6 +90,23 @@ pub struct Migration {
     pub timeout: Duration,
     /// What happens to the classes.
     pub changes: ClassChanges,
+}
+
+/// What an upgrade does to the classes, besides replacing the code. A hosted class is added by
+/// being in the new code.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassChanges {
+    /// Embedded classes to add, or to give this interface.
+    pub embedded: Vec<Interface>,
+    /// The new name for each of these hosted classes. The new code has the class under that name.
+    pub renamed: BTreeMap<String, String>,
+    /// Classes to remove, and former names to give up.
+    pub removed: BTreeSet<String>,
+    /// Whether the objects of removed classes are deleted. If not, they must have none.
+    pub deletes_objects: bool,
+    /// The [digest](Code::digest) of the code that the request was made for. If the cluster has other
+    /// code by now, it refuses the request, which might undo another operator's upgrade.
+    pub replaces: Option<u64>,
 }
 
 /// Why an upgrade was refused or aborted. The cluster continues with its old code.

@@ -133,7 +133,7 @@ impl fmt::Display for Change {
 pub(crate) struct RecordsVersion {
     pub(crate) cluster: String,
     recovery_epoch: u64,
-    /// See [`ForkPoint`](concoord_protocol::view::ForkPoint).
+    /// See `ForkPoint` in `concoord_protocol::view`.
     fork: String,
     view: u64,
     term: u64,

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use crate::check;
 use crate::cluster_options::{BOOTSTRAP, with_key};
+use crate::exit::unexpected_answer;
 use crate::exit::{Exit, Failure};
-use crate::objects::unexpected_answer;
 
 /// How long `concoord check` may delay the start, or the next upgrade.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::Fingerprint;
+use concoord_server::hosting::local_code;
 use concoord_server::node::config::WorkerSpec;
 
-use super::local_code;
 use super::plan::Plan;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
+use crate::runtime::runtime;
 
 /// The part of a fingerprint that has the version of Python.
 const PYTHON: &str = "Python";
@@ -66,6 +67,13 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         }
     }
     Err(failure)
+}
+
+/// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
+pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
+    runtime()?
+        .block_on(local_code::inspect(spec))
+        .map_err(|error| Failure::new(Exit::Object, error))
 }
 
 /// Recognizes the errors of `load_class` in `concoord/_host/load.py`.

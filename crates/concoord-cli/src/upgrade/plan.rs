@@ -5,10 +5,17 @@ use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassChanges, ClassList, Interfaces, Prefer};
 use concoord_protocol::code::{Code, UpgradeError};
 
-use super::Options;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
 use crate::replica::check_spelling;
+
+/// The classes that the command names.
+pub(super) struct Wanted<'a> {
+    pub(super) classes: &'a [String],
+    pub(super) rename: &'a [(String, String)],
+    pub(super) remove: &'a [String],
+    pub(super) delete_objects: bool,
+}
 
 /// What a cluster has before the upgrade.
 pub(super) struct Cluster {
@@ -36,18 +43,18 @@ impl Cluster {
 }
 
 impl Plan {
-    pub(super) fn new(options: &Options, cluster: &Cluster) -> Result<Self, Failure> {
+    pub(super) fn new(options: &Wanted<'_>, cluster: &Cluster) -> Result<Self, Failure> {
         // The classes that the replicas offer have short names, too.
         let mut names = cluster.names.clone();
         let offered = cluster.list.registered.iter();
         names.own.extend(offered.filter(|it| cluster.names.get(&it.class).is_none()).cloned());
 
         let mut plan = Self { hosted: cluster.code.classes(), ..Self::default() };
-        for name in &options.remove {
+        for name in options.remove {
             plan.remove(names.resolve(name, Prefer::Nothing)?, options.delete_objects, cluster)?;
         }
         let mut old_names = Vec::new();
-        for (old, new) in &options.rename {
+        for (old, new) in options.rename {
             let old = names.resolve(old, Prefer::Nothing)?;
             old_names.push(old);
             // A short new name stays in the module of the old one.
@@ -56,7 +63,7 @@ impl Plan {
                 None => plan.rename(old, new, cluster)?,
             }
         }
-        for name in &options.classes {
+        for name in options.classes {
             let name = names.resolve(name, Prefer::Nothing)?;
             if !old_names.contains(&name) {
                 plan.add_or_update(name, cluster)?;

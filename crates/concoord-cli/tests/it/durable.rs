@@ -130,8 +130,9 @@ fn replica(host: &Host, port: &str, folder: &str, options: &[&str]) -> Output {
 fn data_folder_is_refused_while_in_use_and_keeps_its_default_class() {
     let map = ["-o", "concoord.object.map.Map"];
     let host = Host::new();
+    let folder = host.folder();
     let mut serving = host.start_durable(&[]);
-    let output = replica(&host, "14900", host.folder().to_str().unwrap(), &map);
+    let output = replica(&host, "14900", folder.to_str().unwrap(), &map);
     let errors = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(10), "{errors}");
     assert!(
@@ -139,7 +140,13 @@ fn data_folder_is_refused_while_in_use_and_keeps_its_default_class() {
         "{errors}"
     );
     serving.kill();
-    assert_eq!(host.start_durable(&map).status().unwrap().class, "concoord.object.counter.Counter");
+    assert_eq!(
+        host.start(&[&["--data-dir", folder.to_str().unwrap()], &map[..]].concat())
+            .status()
+            .unwrap()
+            .class,
+        "concoord.object.counter.Counter"
+    );
 }
 
 #[test]

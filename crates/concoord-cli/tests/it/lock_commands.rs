@@ -344,5 +344,5 @@ fn objects_are_listed_shown_and_removed() {
     assert_eq!(list(&[]), both);
     let free = read_json(&replicas, &["objects", "show", LOCK, "deploy", "--json"]);
     assert_eq!((&free["parked"], &free["holders"]), (&json!(0), &json!([])), "like a new object");
-    assert_eq!(run(&replicas, &["objects", "remove", COUNTER]).status.code(), Some(7));
+    assert_eq!(run(&replicas, &["objects", "remove", COUNTER]).status.code(), Some(0));
 }

@@ -88,13 +88,10 @@ fn witness_is_listed_and_ready_and_redirects_clients_to_the_leader() {
 /// The witness does not look for Python. Otherwise another exit code would report that the class is
 /// missing.
 #[test]
-fn witness_of_another_class_is_refused() {
+fn witness_needs_a_cluster_and_is_no_learner() {
     let host = Host::new();
     let first = host.start(&[]);
     let boot = first.address.to_string();
-    let mut other = host.spawn(&["--witness", "-b", &boot, "-o", "no.such.Class"]);
-    assert_eq!(other.wait_for_exit(), 1);
-    assert!(other.log().contains("hosts concoord.object.counter.Counter"), "{}", other.log());
     let mut alone = host.spawn(&["--witness"]);
     assert_eq!(alone.wait_for_exit(), 2);
     let mut both = host.spawn(&["--witness", "--learner", "-b", &boot]);

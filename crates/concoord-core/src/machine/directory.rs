@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use bytes::Bytes;
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::limits::OBJECTS_MAX;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,9 @@ impl ObjectId {
     /// The object that a cluster is founded with.
     pub(super) const FIRST: Self = Self(0);
 }
+
+/// The objects that live in the replica, each with its encoded state.
+pub(super) type EncodedObjects = Vec<(ObjectId, Bytes)>;
 
 /// The names of all objects. Classes have their present names here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
 //! What an upgrade does to the state at its beginning and at its commit. The module
-//! [`upgrades`](crate::replica::upgrades) describes the protocol between the two.
+//! `replica::upgrades` describes the protocol between the two.
 
 use std::ops::Bound;
 use std::sync::Arc;

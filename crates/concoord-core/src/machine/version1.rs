@@ -21,11 +21,11 @@ use serde::{Deserialize, Serialize};
 
 use super::applying::outcome_of;
 use super::catalog::Catalog;
-use super::directory::{Directory, ObjectId};
+use super::directory::{Directory, EncodedObjects, ObjectId};
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::Sessions;
-use super::state::{EncodedObjects, State};
+use super::state::State;
 use super::waits::Waits;
 use super::watches::Watches;
 use crate::classes::Classes;

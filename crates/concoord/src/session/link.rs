@@ -349,7 +349,7 @@ impl Session {
         false
     }
 
-    /// Returns the bytes that wait for [`Session::write`].
+    /// Returns the bytes that wait for `Session::write`.
     pub fn output(&self) -> &[u8] {
         &self.output
     }

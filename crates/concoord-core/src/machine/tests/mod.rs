@@ -1,6 +1,6 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
-mod class_changes;
+mod catalog_changes;
 mod keyed_calls;
 mod large_results;
 mod lost_steps;
