@@ -323,7 +323,8 @@ def test_gateway_and_old_tokens_follow_the_classes(site: Classes) -> None:
         for name in ("Room", "chat.Room", "Channel", "chat.Channel"):
             assert api.ask("GET", f"call/{name}/texts?name=a") == ["old"]
         site.run("upgrade", "--remove", "Channel", "--delete-objects")
-        assert api.ask("POST", "call/Channel/post", ["late"]) == "404 not-found"
+        # Until the gateway reads the classes again, the replica denies the call instead.
+        until(lambda: api.ask("POST", "call/Channel/post", ["late"]) == "404 not-found")
         until(lambda: api.ask("GET", "openapi.json")["tags"][0]["name"] == "Cart")
 
 

@@ -370,7 +370,7 @@ def test_cluster_stores_the_source_so_that_releases_agree(cluster, tmp_path):
 
 
 def test_error_says_how_to_host_the_class():
-    with Cluster(1) as cluster, pytest.raises(RefusedError, match="concoord replica -o"):
+    with Cluster(1) as cluster, pytest.raises(RefusedError, match="concoord upgrade"):
         Schedule(cluster.address, every=1)
 
 
