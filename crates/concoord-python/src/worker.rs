@@ -441,7 +441,10 @@ impl<'py> Service<'py> {
     }
 
     fn read(&self, HostedCall { number, step }: &HostedCall) -> PyResult<StepProgress> {
-        let call = step.call().ok_or_else(|| PyValueError::new_err("a read lacks its method"))?;
+        let Some(call) = step.call() else {
+            // The read has crashed earlier workers, and is skipped.
+            return Ok(StepProgress::Ended(*number, Outcome::Refused(Refusal::ObjectCrashed)));
+        };
         let (class, name) = self.key(&call.object);
         let outcome = match self.host.call_method1("method_for_read", (class, name, &call.method)) {
             Ok(method) if method.is_none() => no_method(call),
