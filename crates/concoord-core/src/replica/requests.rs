@@ -56,7 +56,7 @@ use concoord_protocol::limits::{RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::view::ReplicaId;
 
-use self::admission::{interface_for_client, refusal};
+use self::admission::{class_names, interface, refusal};
 use self::connections::{Connections, OverLimit};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
@@ -117,11 +117,7 @@ impl Requests {
             Request::Close(session) => self.submit(connection, Command::Close(session)),
             Request::Cancel(call) => self.submit(connection, Command::Cancel(call)),
             Request::Interface(class) => {
-                let answer = match interface_for_client(&class, facts.machine) {
-                    Ok(interface) => Answer::Interface(interface.clone()),
-                    Err(refusal) => Answer::NoInterface(refusal),
-                };
-                actions.answer(connection, answer);
+                actions.answer(connection, interface(&class, facts.machine));
                 Ok(())
             }
             Request::Backup => {
@@ -129,8 +125,7 @@ impl Requests {
                 Ok(())
             }
             Request::ClassNames => {
-                let names = facts.machine.catalog().own_classes().map(|class| class.name().into());
-                actions.answer(connection, Answer::ClassNames(names.collect()));
+                actions.answer(connection, class_names(facts.machine));
                 Ok(())
             }
             // The replica or the server has answered these.

@@ -92,7 +92,9 @@ fn durable_faults(seed: u64) -> World {
 /// The same while members join and leave, witnesses included.
 #[test]
 fn members_come_and_go_beside_a_witness() {
-    let expected = all(&[&ALWAYS, &DURABLE, &["witness elected", "removed for silence"]]);
+    let mut expected = all(&[&ALWAYS, &DURABLE, &["witness elected", "removed for silence"]]);
+    // Here fewer than one seed in a hundred has this event. The other durable simulations need it.
+    expected.retain(|event| *event != "leadership transferred for a slow disk");
     let run = members_change_beside_a_witness;
     for_seeds("members_come_and_go_beside_a_witness", &expected, run);
 }

@@ -6,7 +6,7 @@ use concoord_protocol::interface::{Interface, is_callable};
 use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
 };
-use concoord_protocol::message::{ClientHello, Welcome};
+use concoord_protocol::message::{Answer, ClientHello, Welcome};
 use concoord_protocol::operation::Operation;
 
 use super::Requests;
@@ -91,11 +91,20 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     })
 }
 
+/// Answers a request for the names of the hosted and embedded classes.
+pub(super) fn class_names(machine: &Machine) -> Answer {
+    Answer::ClassNames(machine.catalog().own_classes().map(|class| class.name().into()).collect())
+}
+
+/// Answers a request for the interface of a class.
+pub(super) fn interface(class: &str, machine: &Machine) -> Answer {
+    interface_for_client(class, machine)
+        .cloned()
+        .map_or_else(Answer::NoInterface, Answer::Interface)
+}
+
 /// Returns the interface of a class, or tells the client that there is none.
-pub(super) fn interface_for_client<'a>(
-    class: &str,
-    machine: &'a Machine,
-) -> Result<&'a Interface, Refusal> {
+fn interface_for_client<'a>(class: &str, machine: &'a Machine) -> Result<&'a Interface, Refusal> {
     let found = machine.interface_for_client(class);
     found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
 }
