@@ -117,7 +117,7 @@ fn load_interfaces(classes: &[String], python: &Path) -> Result<Vec<Interface>, 
     let code = if hosted.is_empty() {
         Arc::default()
     } else {
-        upgrade::local_code(WorkerSpec::python(&[python.into()], hosted))?
+        upgrade::new_code::local_code(WorkerSpec::python(&[python.into()], hosted))?
     };
     let mut loaded = code.interfaces.iter();
     let interfaces =

@@ -1,7 +1,7 @@
 //! `concoord upgrade`: switches a running cluster to the code in the local files, and adds, renames
 //! and removes classes.
 
-mod new_code;
+pub(crate) mod new_code;
 mod plan;
 
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use concoord_protocol::view::View;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-pub(crate) use self::new_code::{CLASS_PART, local_code};
+pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
 use super::cluster_classes;
 use super::cluster_options::{ClusterOptions, with_address};
@@ -67,6 +67,13 @@ pub(crate) struct Options {
     json: bool,
 }
 
+impl Options {
+    fn wanted(&self) -> Wanted<'_> {
+        let Self { classes, rename, remove, delete_objects, .. } = self;
+        Wanted { classes, rename, remove, delete_objects: *delete_objects }
+    }
+}
+
 fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
     let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
     names.map(|(old, new)| (old.into(), new.into())).ok_or("write it as old.Name=new.Name")
@@ -80,9 +87,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
     let cluster = Cluster { code, names, list: list.unwrap_or_default() };
-    let Options { classes, rename, remove, delete_objects, .. } = options;
-    let wanted = Wanted { classes, rename, remove, delete_objects: *delete_objects };
-    let plan = Plan::new(&wanted, &cluster)?;
+    let plan = Plan::new(&options.wanted(), &cluster)?;
     if plan.changes_classes() && is_version_1 {
         let text = format!(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
