@@ -1,0 +1,38 @@
+//! The store of a replica: its state as records, at one index of the log.
+//!
+//! A [`Table`] is an ordered map from keys to records. The *head* names the tables that form the
+//! state, and the log entry after which they have it. A [`Checkpoint`] changes the records and the
+//! head in one transaction.
+//!
+//! A table that the head does not name is a *draft*. A snapshot from a peer, a backup and a
+//! migration are each written into drafts, in many small transactions. One checkpoint then names
+//! these tables in place of the old ones.
+//!
+//! # Invariants
+//!
+//! - After a crash the store has the state of one checkpoint, and no drafts.
+//! - A table is deleted only when the head does not name it, and no handle of it is left.
+//! - A record that is not what was written is an [error](StoreError::Damaged), never a result.
+//! - Each table has a [`Summary`], which each write updates. A slow scan computes it again, and so
+//!   finds a write that the disk has lost.
+//!
+//! A [`Backend`](backend::Backend) only keeps the records. This crate has the one in memory.
+
+pub mod backend;
+mod changes;
+mod memory;
+mod overlay;
+mod reader;
+pub mod remote;
+mod store;
+mod stream;
+mod table;
+
+pub use self::backend::StoreError;
+pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
+pub use self::memory::Memory;
+pub use self::overlay::{Overlay, Source};
+pub use self::reader::{Reader, View};
+pub use self::store::{Head, Store, Summaries};
+pub use self::stream::{Export, Import, ImportError};
+pub use self::table::{Summary, Table, Tables};

@@ -1,0 +1,152 @@
+//! Reads records, and checks them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use crate::backend::{BackendView, Record, StoreError, TableId};
+use crate::changes::Versioned;
+use crate::table::{Summary, Table, Tables, lock};
+
+/// A page has at most so many records.
+const PAGE_RECORDS: usize = 1000;
+
+/// A page ends with the record that exceeds so many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Reads all tables as they were when it was opened. While it exists, the store can't reuse the
+/// space of what changes. So drop it soon.
+pub struct Reader(pub(crate) Mutex<Box<dyn BackendView>>);
+
+#[expect(clippy::missing_errors_doc, reason = "each method fails if the store can't be read")]
+impl Reader {
+    /// Returns the record with that key.
+    pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Versioned>, StoreError> {
+        table.id().map_or(Ok(None), |id| self.get_by_id(id, key))
+    }
+
+    pub(crate) fn get_by_id(
+        &self,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<Versioned>, StoreError> {
+        let Some(record) = lock(&self.0).get(table, key)? else { return Ok(None) };
+        record.check(key)?;
+        Ok(Some(Versioned { version: record.version, value: record.value }))
+    }
+
+    /// Returns the first `count` keys that begin with `prefix`, from `start` on.
+    pub fn keys(
+        &self,
+        table: &Table,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        table.id().map_or(Ok(Vec::new()), |id| self.keys_by_id(id, prefix, start, count))
+    }
+
+    pub(crate) fn keys_by_id(
+        &self,
+        table: TableId,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let mut keys = Vec::new();
+        lock(&self.0).keys(table, start.max(prefix), &mut |key| {
+            if keys.len() == count || !key.starts_with(prefix) {
+                return ControlFlow::Break(());
+            }
+            keys.push(Bytes::copy_from_slice(key));
+            ControlFlow::Continue(())
+        })?;
+        Ok(keys)
+    }
+
+    /// Returns the next few records whose keys begin with `prefix`, from `start` on. None are left
+    /// if it returns none.
+    pub fn page(
+        &self,
+        table: &Table,
+        prefix: &[u8],
+        start: &[u8],
+    ) -> Result<Vec<(Bytes, Record)>, StoreError> {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        let Some(id) = table.id() else { return Ok(page) };
+        lock(&self.0).scan(id, start.max(prefix), &mut |key, record| {
+            if !key.starts_with(prefix) {
+                return ControlFlow::Break(());
+            }
+            bytes += key.len() + record.value.len();
+            page.push((Bytes::copy_from_slice(key), record));
+            let is_full = page.len() == PAGE_RECORDS || bytes > PAGE_BYTES;
+            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        page.iter().try_for_each(|(key, record)| record.check(key))?;
+        Ok(page)
+    }
+
+    /// Returns the keys that begin with `prefix`, with their values. It reads a page at a time.
+    pub fn values<'a>(
+        &'a self,
+        table: &'a Table,
+        prefix: &'a [u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
+        let mut start = Some(Vec::new());
+        let pages = std::iter::from_fn(move || {
+            Some(match self.page(table, prefix, &start.take()?) {
+                Ok(page) => {
+                    start = page.last().map(|(key, _)| after(key));
+                    page.into_iter().map(|(key, record)| Ok((key, record.value))).collect()
+                }
+                Err(error) => vec![Err(error)],
+            })
+        });
+        pages.flatten()
+    }
+}
+
+/// Returns the first possible key after this one.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// The tables of one state, and a [`Reader`] of them.
+#[derive(Clone)]
+pub struct View {
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) tables: Tables,
+    pub(crate) summaries: BTreeMap<String, Summary>,
+}
+
+impl View {
+    /// Returns the reader.
+    #[must_use]
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// Returns the tables.
+    #[must_use]
+    pub const fn tables(&self) -> &Tables {
+        &self.tables
+    }
+}
+
+impl PartialEq for View {
+    fn eq(&self, other: &Self) -> bool {
+        self.summaries == other.summaries
+    }
+}
+
+impl Eq for View {}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.summaries.fmt(f)
+    }
+}

@@ -1,0 +1,228 @@
+//! The tables of a state as a stream of bytes, for a peer or a backup.
+//!
+//! ```text
+//! stream  item without a key, whose value is the summary of each table │ the records of each table
+//! item    length of the key 4 · length of the value 4 · version 8 · key · value
+//! ```
+//!
+//! Numbers are little-endian. Tables are in the order of their names, and records in that of their
+//! keys. Both ends compute the summaries again, so a record can't be lost or changed unnoticed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::backend::StoreError;
+use crate::changes::NamedChanges;
+use crate::reader::{View, after};
+use crate::store::Store;
+use crate::table::{Summary, Tables};
+
+/// Bytes of an item besides its key and value.
+const ITEM_BYTES: usize = 16;
+
+/// Bytes of records after which an import writes them.
+const BATCH_BYTES: usize = 2 << 20;
+
+fn put_item(key: &[u8], version: u64, value: &[u8], to: &mut Vec<u8>) {
+    for part in [key, value] {
+        to.put_u32_le(u32::try_from(part.len()).expect("a record has less than 4 GiB"));
+    }
+    to.put_u64_le(version);
+    to.put_slice(key);
+    to.put_slice(value);
+}
+
+/// Reads the stream of a view.
+pub struct Export {
+    view: View,
+    /// The first item.
+    start: Bytes,
+    /// Where each page begins that was read, and the one after them.
+    positions: Vec<Position>,
+}
+
+#[derive(Clone, Default)]
+struct Position {
+    offset: u64,
+    /// The number of complete tables.
+    table: usize,
+    key: Vec<u8>,
+    /// The summary of the records before that key.
+    found: Summary,
+}
+
+impl Export {
+    /// Starts an export.
+    #[must_use]
+    pub fn new(view: View) -> Self {
+        let summaries = postcard::to_stdvec(&view.summaries).expect("a summary can be encoded");
+        let mut start = Vec::new();
+        put_item(&[], 0, &summaries, &mut start);
+        let first = Position { offset: start.len() as u64, ..Position::default() };
+        Self { view, start: start.into(), positions: vec![first] }
+    }
+
+    /// Returns the length of the stream.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        let tables = self.view.summaries.values();
+        let bytes = tables.map(|table| table.bytes + table.records * ITEM_BYTES as u64);
+        self.start.len() as u64 + bytes.sum::<u64>()
+    }
+
+    /// Returns the first item of the stream. It identifies the rest.
+    #[must_use]
+    pub fn start(&self) -> &[u8] {
+        &self.start
+    }
+
+    /// Returns the next bytes from that offset on; none at the end. An offset may come again.
+    ///
+    /// # Errors
+    /// If the store can't be read.
+    pub fn read(&mut self, offset: u64) -> Result<Bytes, StoreError> {
+        let known = self.positions.partition_point(|position| position.offset <= offset);
+        let Some(mut at) = known.checked_sub(1).and_then(|last| self.positions.get(last)).cloned()
+        else {
+            return Ok(self.start.slice(offset as usize..));
+        };
+        self.positions.truncate(known);
+        while let Some((page, next)) = self.page(&at)? {
+            self.positions.push(next.clone());
+            if next.offset > offset {
+                return Ok(Bytes::from(page).slice((offset - at.offset) as usize..));
+            }
+            at = next;
+        }
+        Ok(Bytes::new())
+    }
+
+    /// Returns the page at a position, and the position after it.
+    fn page(&self, at: &Position) -> Result<Option<(Vec<u8>, Position)>, StoreError> {
+        let View { reader, tables, summaries } = &self.view;
+        let Some(((name, table), summary)) = tables.iter().zip(summaries.values()).nth(at.table)
+        else {
+            return Ok(None);
+        };
+        let records = reader.page(table, &[], &at.key)?;
+        let (mut page, mut next) = (Vec::new(), at.clone());
+        for (key, record) in &records {
+            put_item(key, record.version, &record.value, &mut page);
+            next.found.add(key, record);
+        }
+        next.offset += page.len() as u64;
+        match records.last() {
+            Some((key, _)) if next.found.records < summary.records => next.key = after(key),
+            _ if next.found == *summary => {
+                next = Position { offset: next.offset, table: at.table + 1, ..Position::default() };
+            }
+            _ => {
+                let words = format!("the records of {name} are not those that were written");
+                return Err(StoreError::Damaged(words));
+            }
+        }
+        Ok(Some((page, next)))
+    }
+}
+
+/// Why a stream can't be imported.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The bytes are not those of an [`Export`].
+    #[error("its records are incomplete or invalid")]
+    Invalid,
+    /// The store can't take them.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Writes a stream into drafts.
+pub struct Import {
+    store: Store,
+    /// The beginning of an item.
+    begun: BytesMut,
+    /// The summaries that the stream has announced.
+    announced: Option<BTreeMap<String, Summary>>,
+    /// The tables that lack records, each with how many.
+    missing: VecDeque<(String, u64)>,
+    tables: Tables,
+    batch: NamedChanges,
+    batch_bytes: usize,
+}
+
+impl Import {
+    /// Starts an import.
+    #[must_use]
+    pub fn new(store: Store) -> Self {
+        Self {
+            store,
+            begun: BytesMut::new(),
+            announced: None,
+            missing: VecDeque::new(),
+            tables: Tables::new(),
+            batch: NamedChanges::default(),
+            batch_bytes: 0,
+        }
+    }
+
+    /// Adds the next bytes of the stream.
+    ///
+    /// # Errors
+    /// If they are invalid or can't be written. The import can't continue then.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), ImportError> {
+        self.begun.extend_from_slice(bytes);
+        while let Some((key, version, value)) = self.take_item() {
+            if self.announced.is_none() {
+                self.announce(postcard::from_bytes(&value).map_err(|_| ImportError::Invalid)?);
+                continue;
+            }
+            let (name, missing) = self.missing.front_mut().ok_or(ImportError::Invalid)?;
+            self.batch_bytes += ITEM_BYTES + key.len() + value.len();
+            self.batch.of(name).put(key, version, value);
+            *missing -= 1;
+            if *missing == 0 {
+                self.missing.pop_front();
+            }
+            if self.batch_bytes > BATCH_BYTES {
+                self.write()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The parts are copies, since a store in memory keeps each for another time.
+    fn take_item(&mut self) -> Option<(Bytes, u64, Bytes)> {
+        let (mut numbers, rest) = self.begun.split_at_checked(ITEM_BYTES)?;
+        let (key, rest) = rest.split_at_checked(numbers.get_u32_le() as usize)?;
+        let value = rest.get(..numbers.get_u32_le() as usize)?;
+        let item =
+            (Bytes::copy_from_slice(key), numbers.get_u64_le(), Bytes::copy_from_slice(value));
+        self.begun.advance(ITEM_BYTES + item.0.len() + item.2.len());
+        Some(item)
+    }
+
+    fn announce(&mut self, summaries: BTreeMap<String, Summary>) {
+        for (name, summary) in &summaries {
+            self.tables.entry(name.clone()).or_default();
+            self.missing.extend((summary.records > 0).then(|| (name.clone(), summary.records)));
+        }
+        self.announced = Some(summaries);
+    }
+
+    fn write(&mut self) -> Result<(), StoreError> {
+        self.batch_bytes = 0;
+        self.store.write_drafts(&self.tables, &std::mem::take(&mut self.batch))
+    }
+
+    /// Writes the last records, and returns the drafts.
+    ///
+    /// # Errors
+    /// If they are not those that the stream has announced, or can't be written.
+    pub fn finish(mut self) -> Result<View, ImportError> {
+        self.write()?;
+        let view = self.store.view(self.tables)?;
+        let is_whole = self.begun.is_empty() && self.announced.as_ref() == Some(&view.summaries);
+        if is_whole { Ok(view) } else { Err(ImportError::Invalid) }
+    }
+}

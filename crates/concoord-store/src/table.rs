@@ -1,0 +1,117 @@
+//! The handle of a table, and the summary of its records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::backend::{Record, StoreError, TableId};
+
+/// Tables by their names.
+pub type Tables = BTreeMap<String, Table>;
+
+/// A handle of a table. A new one stands for an empty table, and belongs to the first store that
+/// writes to it.
+#[derive(Clone, Default)]
+pub struct Table(pub(crate) Arc<TableState>);
+
+#[derive(Default)]
+pub(crate) struct TableState {
+    pub(crate) id: OnceLock<TableId>,
+    pub(crate) summary: Mutex<Summary>,
+    /// The keys that were written since they were last taken; `None` if nobody follows them.
+    pub(crate) written: Mutex<Option<BTreeSet<Bytes>>>,
+}
+
+impl Table {
+    /// Returns the keys that the store has written or deleted since the last call. The first call
+    /// returns none, and starts to collect them.
+    #[must_use]
+    pub fn take_written(&self) -> BTreeSet<Bytes> {
+        lock(&self.0.written).replace(BTreeSet::new()).unwrap_or_default()
+    }
+
+    /// Stops to collect the written keys.
+    pub fn ignore_written(&self) {
+        lock(&self.0.written).take();
+    }
+
+    pub(crate) fn id(&self) -> Option<TableId> {
+        self.0.id.get().copied()
+    }
+
+    pub(crate) fn summary(&self) -> Summary {
+        *lock(&self.0.summary)
+    }
+}
+
+impl PartialEq for Table {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Table {}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Table").field(&self.id()).finish()
+    }
+}
+
+/// Sums over the records of a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Number of records.
+    pub records: u64,
+    /// Bytes of their keys and values.
+    pub bytes: u64,
+    /// The sum of the hashes of their keys and versions. Replicas compare it. They can't compare
+    /// values, since equal objects may have different encodings.
+    pub digest: u64,
+    /// The sum of their checksums.
+    pub(crate) checksums: u64,
+}
+
+impl Summary {
+    pub(crate) fn add(&mut self, key: &[u8], record: &Record) {
+        self.combine(key, record, u64::wrapping_add);
+    }
+
+    pub(crate) fn subtract(&mut self, key: &[u8], record: &Record) {
+        self.combine(key, record, u64::wrapping_sub);
+    }
+
+    fn combine(&mut self, key: &[u8], record: &Record, operation: fn(u64, u64) -> u64) {
+        self.records = operation(self.records, 1);
+        self.bytes = operation(self.bytes, (key.len() + record.value.len()) as u64);
+        self.digest = operation(self.digest, xxh3_64_with_seed(key, record.version));
+        self.checksums = operation(self.checksums, record.checksum.into());
+    }
+}
+
+impl Record {
+    pub(crate) fn new(key: &[u8], version: u64, value: Bytes) -> Self {
+        Self { version, checksum: checksum(key, version, &value), value }
+    }
+
+    pub(crate) fn check(&self, key: &[u8]) -> Result<(), StoreError> {
+        if self.checksum == checksum(key, self.version, &self.value) {
+            return Ok(());
+        }
+        Err(StoreError::Damaged(format!("the record {:.80} has changed", key.escape_ascii())))
+    }
+}
+
+fn checksum(key: &[u8], version: u64, value: &[u8]) -> u32 {
+    let numbers = [key.len() as u64, version].map(u64::to_le_bytes);
+    [numbers.as_flattened(), key, value].into_iter().fold(0, crc32c::crc32c_append)
+}
+
+/// Locks a mutex. A panic of another thread ends the replica, so poisoning says nothing new.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
