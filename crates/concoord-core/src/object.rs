@@ -5,6 +5,7 @@
 //! may have further effects, such as a reply to a parked call ([`ObjectEffect`]).
 
 mod bound_call;
+mod items;
 mod output;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::bound_call::BoundCall;
 pub(crate) use self::bound_call::Seconds;
+pub use self::items::{ItemChange, Items};
 pub use self::output::Output;
 use crate::error::RestoreError;
 
@@ -280,6 +282,24 @@ pub trait Object: Restore + Send {
     /// Describes the holders and waiters for operators: pairs of a label and a value.
     fn describe(&self) -> Vec<(&'static str, Value)> {
         Vec::new()
+    }
+
+    /// Encodes the object for a checkpoint, if a step has run since the last one.
+    ///
+    /// By default that is the whole object. A container returns only the rest of its state, and
+    /// appends to `changes` what has happened to its items since the last call, or since
+    /// [`Object::load`]. Without either, that is [`ItemChange::Clear`] and then all items. All
+    /// replicas must report the same keys, whichever checkpoint they have started from.
+    fn save(&mut self, _changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        self.snapshot()
+    }
+
+    /// Gives a new object the state that [`Object::save`] has returned last, and its items.
+    ///
+    /// # Errors
+    /// If the bytes are invalid.
+    fn load(&mut self, state: &[u8], _items: Items<'_>) -> Result<(), RestoreError> {
+        self.restore(state)
     }
 }
 
