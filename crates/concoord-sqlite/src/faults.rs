@@ -1,0 +1,193 @@
+//! Tests that crash or fail at each write and each sync of SQLite.
+
+use std::cell::{Cell, RefCell};
+use std::ffi::c_int;
+use std::fs;
+use std::path::Path;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use concoord_store::StoreError;
+use concoord_store::backend::{Backend, Record, TableId};
+use rusqlite::ffi;
+
+use crate::{Sqlite, lock};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    Write,
+    Sync,
+}
+
+type Hook = Box<dyn FnMut(Call) -> Option<c_int>>;
+
+thread_local! {
+    static HOOK: RefCell<Option<Hook>> = const { RefCell::new(None) };
+}
+
+/// Returns the error that this call gets instead of running.
+pub(crate) fn before(call: Call) -> Option<c_int> {
+    let mut hook = HOOK.take()?;
+    let code = hook(call);
+    HOOK.set(Some(hook));
+    code
+}
+
+/// Lets one call of this kind fail, after so many others. The result tells whether it has.
+fn fail(kind: Call, mut others: u32, code: c_int) -> Rc<Cell<bool>> {
+    let has_failed = Rc::new(Cell::new(false));
+    let result = Rc::clone(&has_failed);
+    HOOK.set(Some(Box::new(move |call| {
+        if call != kind || has_failed.get() {
+            return None;
+        }
+        has_failed.set(others == 0);
+        others = others.saturating_sub(1);
+        has_failed.get().then_some(code)
+    })));
+    result
+}
+
+const KEYS: u8 = 4;
+
+/// Gives all records this version, and copies the WAL after the second.
+fn write(sqlite: &Sqlite, version: u64) -> Result<(), StoreError> {
+    let mut transaction = sqlite.begin()?;
+    for key in 0..KEYS {
+        let record = Record { version, checksum: 0, value: vec![key; 3000].into() };
+        transaction.set(TableId(1), &Bytes::from(vec![key]), Some(record))?;
+    }
+    transaction.commit()?;
+    if let Some(database) = sqlite.database.get().filter(|_| version == 2) {
+        database.empty_wal(&lock(&database.writer));
+    }
+    Ok(())
+}
+
+/// Returns the version that all records have; 0 if there are none.
+fn version(sqlite: &Sqlite) -> Result<u64, StoreError> {
+    let view = sqlite.view()?;
+    let version = |key| Ok(view.get(TableId(1), &[key])?.map_or(0, |record| record.version));
+    let mut versions = (0..KEYS).map(version).collect::<Result<Vec<_>, _>>()?;
+    versions.dedup();
+    assert_eq!(versions.len(), 1, "{versions:?}");
+    Ok(versions[0])
+}
+
+fn open(folder: impl AsRef<Path>) -> Sqlite {
+    Sqlite::new(folder.as_ref().join("store"))
+}
+
+fn copy(from: &Path) -> tempfile::TempDir {
+    let to = tempfile::tempdir().unwrap();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
+    }
+    to
+}
+
+/// Returns the folder before each write and sync, with the last version whose `write` had returned.
+fn crashes() -> Vec<(tempfile::TempDir, u64)> {
+    let folder = tempfile::tempdir().unwrap();
+    let (crashes, done) = (Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0)));
+    let (path, list, last) = (folder.path().to_owned(), Rc::clone(&crashes), Rc::clone(&done));
+    HOOK.set(Some(Box::new(move |_| {
+        list.borrow_mut().push((copy(&path), last.get()));
+        None
+    })));
+    let sqlite = open(&folder);
+    for version in 1..=3 {
+        write(&sqlite, version).unwrap();
+        done.set(version);
+    }
+    drop(sqlite);
+    HOOK.take();
+    assert!(crashes.borrow().len() > 50);
+    crashes.take()
+}
+
+#[test]
+fn crash_at_any_write_leaves_one_commit() {
+    for (folder, done) in crashes() {
+        let sqlite = open(&folder);
+        assert!([done, done + 1].contains(&version(&sqlite).unwrap()));
+        write(&sqlite, 9).unwrap();
+        drop(sqlite);
+        assert_eq!(version(&open(&folder)), Ok(9));
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    }
+}
+
+#[test]
+fn crash_and_then_damage_in_the_wal_undo_no_commit() {
+    let mut found = 0;
+    for (crashed, done) in crashes() {
+        let wal = fs::read(crashed.path().join("store-wal")).unwrap_or_default();
+        for at in [17, 100, wal.len() * 3 / 4].into_iter().filter(|at| *at < wal.len()) {
+            let (folder, mut wal) = (copy(crashed.path()), wal.clone());
+            wal[at] ^= 1;
+            fs::write(folder.path().join("store-wal"), wal).unwrap();
+            match version(&open(&folder)) {
+                Err(StoreError::Damaged(_)) => found += 1,
+                other => assert!([done, done + 1].contains(&other.unwrap())),
+            }
+        }
+    }
+    assert!(found > 50, "{found}");
+}
+
+#[test]
+fn commit_that_lacks_only_its_last_seal_is_undone() {
+    let has_two = |(folder, _): &(tempfile::TempDir, _)| {
+        let crashed = copy(folder.path());
+        version(&open(&crashed)) == Ok(2)
+    };
+    let (folder, _) = crashes().into_iter().find(has_two).unwrap();
+    let mut wal = fs::read(folder.path().join("store-wal")).unwrap();
+    wal.last_chunk_mut::<{ crate::vfs::SEAL_BYTES }>().unwrap().fill(0);
+    fs::write(folder.path().join("store-wal"), wal).unwrap();
+    assert_eq!(version(&open(&folder)), Ok(1));
+}
+
+#[test]
+fn full_disk_at_any_write_changes_nothing() {
+    for others in 0.. {
+        let folder = tempfile::tempdir().unwrap();
+        let (sqlite, has_failed) = (open(&folder), fail(Call::Write, others, ffi::SQLITE_FULL));
+        for next in 1..=3 {
+            if let Err(error) = write(&sqlite, next) {
+                assert!(matches!(error, StoreError::Full(_)), "{others}: {error}");
+                assert_eq!(version(&sqlite), Ok(next - 1));
+                let crashed = copy(folder.path());
+                assert_eq!(version(&open(&crashed)), Ok(next - 1));
+                write(&sqlite, next).unwrap();
+            }
+        }
+        drop(sqlite);
+        HOOK.take();
+        assert_eq!(version(&open(&folder)), Ok(3));
+        if !has_failed.get() {
+            return assert!(others > 40);
+        }
+    }
+}
+
+#[test]
+fn nothing_is_written_or_read_after_a_failed_sync() {
+    for others in 0.. {
+        let folder = tempfile::tempdir().unwrap();
+        let sqlite = open(&folder);
+        let has_failed = fail(Call::Sync, others, ffi::SQLITE_IOERR_FSYNC);
+        let done = (1..=3).take_while(|next| write(&sqlite, *next).is_ok()).count() as u64;
+        if !has_failed.get() {
+            HOOK.take();
+            return assert!(others > 8);
+        }
+        HOOK.set(Some(Box::new(|_| panic!("SQLite goes on"))));
+        assert!(matches!(write(&sqlite, 9), Err(StoreError::Failed(_))), "{others}");
+        assert!(matches!(version(&sqlite), Err(StoreError::Failed(_))), "{others}");
+        drop(sqlite);
+        HOOK.take();
+        assert!([done, done + 1].contains(&version(&open(&folder)).unwrap()));
+    }
+}

@@ -1,0 +1,103 @@
+//! Keeps the [store](concoord_store) of a replica in a file of SQLite.
+//!
+//! The first transaction creates the file. While it is open or after a crash, `<path>-wal` is a
+//! part of it. `<path>-journal` exists only during the creation. One process has the file open at a
+//! time, so the index of the WAL is in its memory.
+//!
+//! SQLite trusts the disk in two ways that would give wrong answers:
+//!
+//! - It does not notice a changed page. So each page has a checksum: see `vfs.rs`.
+//! - It takes damage in the WAL for the end of the WAL. So the file has a mark: see `mark.rs`.
+
+mod database;
+mod error;
+#[cfg(test)]
+mod faults;
+mod mark;
+mod records;
+mod vfs;
+mod view;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use concoord_store::backend::{Backend, BackendView, Transaction};
+use concoord_store::{Memory, StoreError};
+
+use self::database::Database;
+use self::error::Failure;
+use self::view::View;
+use self::writer::Writer;
+
+/// The backend of a replica with a data folder. The file is closed when this and all views are
+/// dropped. Don't open or remove it before that.
+pub struct Sqlite {
+    path: PathBuf,
+    database: OnceLock<Arc<Database>>,
+    /// Held while the file is opened or created.
+    opening: Mutex<()>,
+    /// There was no database. Views then need not wait for its creation.
+    was_absent: AtomicBool,
+    failure: Arc<Failure>,
+}
+
+impl Sqlite {
+    /// Names the file. The first view or transaction opens it.
+    #[must_use]
+    pub fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            database: OnceLock::new(),
+            opening: Mutex::default(),
+            was_absent: AtomicBool::new(false),
+            failure: Arc::default(),
+        }
+    }
+
+    /// Returns the database, unless it has yet to be created.
+    fn existing(&self) -> Result<Option<&Arc<Database>>, StoreError> {
+        let is_known = || self.database.get().is_some() || self.was_absent.load(Ordering::SeqCst);
+        if !is_known() {
+            let _opening = lock(&self.opening);
+            if !is_known() {
+                match self.failure.note(Database::open(&self.path, &self.failure))? {
+                    Some(database) => _ = self.database.get_or_init(|| Arc::new(database)),
+                    None => self.was_absent.store(true, Ordering::SeqCst),
+                }
+            }
+        }
+        Ok(self.database.get())
+    }
+
+    fn created(&self) -> Result<&Database, StoreError> {
+        self.existing()?;
+        let _opening = lock(&self.opening);
+        if let Some(database) = self.database.get() {
+            return Ok(database);
+        }
+        let database = self.failure.note(Database::create(&self.path, &self.failure))?;
+        Ok(self.database.get_or_init(|| Arc::new(database)))
+    }
+}
+
+impl Backend for Sqlite {
+    fn view(&self) -> Result<Box<dyn BackendView>, StoreError> {
+        self.failure.allows_reads()?;
+        match self.existing()? {
+            Some(database) => Ok(Box::new(View::open(Arc::clone(database))?)),
+            None => Memory::default().view(),
+        }
+    }
+
+    fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError> {
+        self.failure.allows_writes()?;
+        Ok(Box::new(Writer::begin(self.created()?)?))
+    }
+}
+
+/// Locks a mutex. A panic of another thread ends the replica, so poisoning says nothing new.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

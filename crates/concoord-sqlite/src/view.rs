@@ -1,0 +1,80 @@
+//! A view: a connection of its own, in a transaction that only reads.
+
+use std::cell::OnceCell;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use concoord_store::StoreError;
+use concoord_store::backend::{BackendView, Record, TableId};
+use rusqlite::Connection;
+
+use crate::database::Database;
+use crate::error::Result;
+use crate::records;
+
+pub(crate) struct View {
+    /// It is taken when the view is dropped.
+    connection: Option<Connection>,
+    /// SQLite may end the transaction at an error. Later reads would then see later commits.
+    error: OnceCell<StoreError>,
+    database: Arc<Database>,
+}
+
+impl View {
+    pub(crate) fn open(database: Arc<Database>) -> Result<Self, StoreError> {
+        let connection = Some(database.failure.note(database.take_reader())?);
+        let view = Self { connection, error: OnceCell::new(), database };
+        view.read(|connection| {
+            connection.prepare_cached("BEGIN")?.execute([])?;
+            // The first read of a transaction chooses its commit.
+            Ok(connection.prepare_cached("SELECT 1 FROM commits")?.query_row([], |_| Ok(()))?)
+        })?;
+        Ok(view)
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T>) -> Result<T, StoreError> {
+        self.database.failure.allows_reads()?;
+        if let Some(error) = self.error.get() {
+            return Err(error.clone());
+        }
+        let result = read(self.connection.as_ref().expect("the view is not dropped"));
+        self.database.failure.note(result).inspect_err(|error| _ = self.error.set(error.clone()))
+    }
+}
+
+impl BackendView for View {
+    fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        Ok(self.read(|from| records::get(from, table, key))?.map(|(_, record)| record))
+    }
+
+    fn scan(
+        &self,
+        table: TableId,
+        start: &[u8],
+        visit: &mut dyn FnMut(&[u8], Record) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.read(|from| records::scan(from, table, start, visit))
+    }
+
+    fn keys(
+        &self,
+        table: TableId,
+        start: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.read(|from| records::keys(from, table, start, visit))
+    }
+
+    fn tables(&self) -> Result<Vec<TableId>, StoreError> {
+        self.read(records::tables)
+    }
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        let ended = self.read(|connection| Ok(connection.prepare_cached("COMMIT")?.execute([])?));
+        if let Some(connection) = self.connection.take().filter(|_| ended.is_ok()) {
+            self.database.return_reader(connection);
+        }
+    }
+}
