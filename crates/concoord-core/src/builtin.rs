@@ -9,6 +9,7 @@
 //! | `wait_queue`, `wait_timeout` | parked calls, and how long they wait |
 //! | `stored_value`, `order`, `repr` | values: stored, as keys, compared and printed as in Python |
 //! | `table`, `page` | dictionaries whose entries may belong to sessions, read page by page |
+//! | `tracker`, `sequence` | the items of containers that the next checkpoint has to write |
 
 use std::sync::LazyLock;
 
@@ -42,8 +43,10 @@ pub mod queue;
 pub mod readwritelock;
 mod repr;
 pub mod semaphore;
+mod sequence;
 mod stored_value;
 mod table;
+mod tracker;
 mod wait_queue;
 mod wait_timeout;
 

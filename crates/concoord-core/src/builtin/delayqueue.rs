@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
+use super::tracker::{self, Tracker};
+use crate::error::RestoreError;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Output};
+use crate::object::{Context, ItemChange, Items, Output};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.delayqueue.DelayQueue";
@@ -30,6 +32,9 @@ pub(crate) struct ByDueTime {
     items: BTreeMap<(u64, u64), StoredValue>,
     /// The number of the latest item.
     put: u64,
+    /// The detail of an item is its due time.
+    #[serde(skip)]
+    tracker: Tracker<u64>,
 }
 
 impl ItemStore for ByDueTime {
@@ -54,13 +59,16 @@ impl ItemStore for ByDueTime {
 
     fn push(&mut self, (due, item): (u64, StoredValue)) -> Result<(), Exception> {
         self.put += 1;
+        self.tracker.add((self.put, due), &item);
         self.items.insert((due, self.put), item);
         Ok(())
     }
 
     fn pop(&mut self, clock_ms: u64) -> Option<Output> {
         let next = self.items.first_entry().filter(|next| next.key().0 <= clock_ms)?;
-        Some(next.remove().output())
+        let ((due, number), item) = next.remove_entry();
+        self.tracker.remove((number, due));
+        Some(item.output())
     }
 
     fn put_back(&mut self, item: &Value) -> Result<(), Exception> {
@@ -74,6 +82,21 @@ impl ItemStore for ByDueTime {
 
     fn due(&self) -> Option<u64> {
         self.items.first_key_value().map(|((due, _), _)| *due)
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> u64 {
+        let all = self.items.iter().map(|((due, number), item)| ((*number, *due), item));
+        self.tracker.save(changes, all);
+        self.put
+    }
+
+    fn load(put: u64, saved: Items<'_>) -> Result<Self, RestoreError> {
+        let mut items = BTreeMap::new();
+        let tracker = Tracker::load(saved, |(number, due), value| {
+            items.insert((due, number), tracker::stored(value)?);
+            Ok(())
+        })?;
+        Ok(Self { items, put, tracker })
     }
 }
 

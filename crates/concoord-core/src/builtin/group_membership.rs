@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use concoord_protocol::call::SessionId;
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
@@ -11,9 +12,11 @@ use super::interface_of;
 use super::page;
 use super::repr;
 use super::stored_value::{StoredValue, key_error};
-use super::table::Table;
+use super::table::{Table, TableItem};
+use super::tracker;
+use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.membership.Membership";
@@ -26,6 +29,20 @@ pub const CLASS: &str = "concoord.object.membership.Membership";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipObject {
     members: Table<()>,
+}
+
+impl TableItem for () {
+    type Detail = ();
+
+    fn detail(&self) {}
+
+    fn value(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn load((): (), value: Bytes) -> Result<Self, RestoreError> {
+        value.is_empty().then_some(()).ok_or(tracker::INVALID_ITEMS)
+    }
 }
 
 static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -130,6 +147,15 @@ impl Object for MembershipObject {
 
     fn is_initial(&self) -> bool {
         self.members.is_empty()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        self.members.save(changes)
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        self.members = Table::load(state, items)?;
+        Ok(())
     }
 }
 

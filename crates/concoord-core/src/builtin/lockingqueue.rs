@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
@@ -11,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::queue::{empty, wait_timeout_ms};
 use super::stored_value::StoredValue;
+use super::tracker::{self, Tracker};
+use crate::error::RestoreError;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.lockingqueue.LockingQueue";
@@ -37,6 +40,8 @@ pub struct LockingQueue {
     leased: BTreeMap<u64, Lease>,
     /// Waiting calls of `get`, with the duration of their leases in milliseconds.
     getting: VecDeque<(CallId, Option<u64>)>,
+    #[serde(skip)]
+    tracker: Tracker<Part>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +50,19 @@ struct Lease {
     /// The number of the item.
     number: u64,
     item: StoredValue,
+}
+
+impl Lease {
+    const fn item_key(&self, token: u64) -> (u64, Part) {
+        (self.number, Part::Lease { token, session: self.session })
+    }
+}
+
+/// What is saved under the number of an item. Its lease is apart, so that `get` writes little.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Part {
+    Item,
+    Lease { token: u64, session: SessionId },
 }
 
 static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -70,6 +88,7 @@ impl LockingQueue {
         if let Some(ms) = ms {
             context.set_timer(token, context.after(ms));
         }
+        self.tracker.add(lease.item_key(token), Bytes::new());
         self.leased.insert(token, lease);
         notify("get", token, context);
         Output::tuple([token.into(), item])
@@ -77,6 +96,7 @@ impl LockingQueue {
 
     fn add(&mut self, item: StoredValue, context: &mut Context<'_>) {
         self.put += 1;
+        self.tracker.add((self.put, Part::Item), &item);
         // 0 is no token: the item was not leased before.
         self.make_available(self.put, item, 0, context);
     }
@@ -101,9 +121,17 @@ impl LockingQueue {
     /// Ends a lease of a session that continues.
     fn end(&mut self, token: u64, context: &mut Context<'_>) -> Option<Lease> {
         let lease = self.leased.remove(&token)?;
+        self.tracker.remove(lease.item_key(token));
         context.cancel_timer(token);
         context.free(lease.session);
         Some(lease)
+    }
+
+    fn consume(&mut self, token: u64, context: &mut Context<'_>) -> bool {
+        let Some(lease) = self.end(token, context) else { return false };
+        self.tracker.remove((lease.number, Part::Item));
+        notify("consume", token, context);
+        true
     }
 
     fn release(&mut self, token: u64, context: &mut Context<'_>) -> bool {
@@ -117,6 +145,7 @@ impl LockingQueue {
 
     fn reset(&mut self, context: &mut Context<'_>) {
         self.free.clear();
+        self.tracker.clear();
         for (token, lease) in std::mem::take(&mut self.leased) {
             context.cancel_timer(token);
             context.free(lease.session);
@@ -173,14 +202,7 @@ impl Object for LockingQueue {
                 }
                 Value::None
             }
-            "consume" | "ack" => {
-                let token = token(call)?;
-                let consumed = self.end(token, context).is_some();
-                if consumed {
-                    notify("consume", token, context);
-                }
-                Value::Bool(consumed)
-            }
+            "consume" | "ack" => Value::Bool(self.consume(token(call)?, context)),
             "release" => Value::Bool(self.release(token(call)?, context)),
             "renew" => {
                 let token = token(call)?;
@@ -228,6 +250,7 @@ impl Object for LockingQueue {
         // Sort the items by position, so that waiting calls get them in order.
         lost.sort_by_key(|(_, lease)| lease.number);
         for (token, lease) in lost {
+            self.tracker.remove(lease.item_key(token));
             context.cancel_timer(token);
             self.make_available(lease.number, lease.item, token, context);
         }
@@ -255,6 +278,35 @@ impl Object for LockingQueue {
 
     fn is_initial(&self) -> bool {
         self.free.is_empty() && self.leased.is_empty() && self.getting.is_empty()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        let free = self.free.iter().map(|(number, item)| ((*number, Part::Item), item.into()));
+        let leased = self.leased.iter().flat_map(|(token, lease)| {
+            let item = ((lease.number, Part::Item), Bytes::from(&lease.item));
+            [item, (lease.item_key(*token), Bytes::new())]
+        });
+        self.tracker.save(changes, leased.chain(free));
+        tracker::encode(&(self.put, &self.getting))
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        let (put, getting) = tracker::decode(state)?;
+        let (mut free, mut leased) = (BTreeMap::new(), BTreeMap::new());
+        let tracker = Tracker::load(items, |(number, part), value| {
+            match part {
+                Part::Item => {
+                    free.insert(number, tracker::stored(value)?);
+                }
+                Part::Lease { token, session } => {
+                    let item = free.remove(&number).ok_or(tracker::INVALID_ITEMS)?;
+                    leased.insert(token, Lease { session, number, item });
+                }
+            }
+            Ok(())
+        })?;
+        *self = Self { free, put, leased, getting, tracker };
+        Ok(())
     }
 }
 

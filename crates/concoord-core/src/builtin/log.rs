@@ -1,6 +1,5 @@
 //! A log of entries that clients append and read.
 
-use std::collections::VecDeque;
 use std::sync::LazyLock;
 
 use concoord_protocol::interface::{INIT, Interface};
@@ -9,9 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::repr;
+use super::sequence::Sequence;
 use super::stored_value::StoredValue;
+use super::tracker;
+use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.log.Log";
@@ -25,7 +27,7 @@ pub const CLASS: &str = "concoord.object.log.Log";
 pub struct LogObject {
     /// The number of the first entry.
     first: u64,
-    entries: VecDeque<StoredValue>,
+    entries: Sequence,
 }
 
 static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -45,12 +47,12 @@ impl LogObject {
     /// Deletes the existing entries before this number. Returns how many these were.
     fn trim(&mut self, before: u64, context: &mut Context<'_>) -> usize {
         let count = before.clamp(self.first, self.next()) - self.first;
-        let gone = self.entries.drain(..count as usize).count();
-        if gone > 0 {
+        if count > 0 {
+            self.entries.trim(count as usize);
             self.first += count;
             context.notify(Value::Tuple(vec!["trim".into(), self.first.into()]));
         }
-        gone
+        count as usize
     }
 
     fn entries(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
@@ -115,7 +117,17 @@ impl Object for LogObject {
     }
 
     fn is_initial(&self) -> bool {
-        *self == Self::default()
+        self.first == 0 && self.entries.len() == 0
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        tracker::encode(&(self.first, self.entries.save(changes)))
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        let (first, front) = tracker::decode(state)?;
+        *self = Self { first, entries: Sequence::load(front, items)? };
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use concoord_protocol::call::SessionId;
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
@@ -11,9 +12,11 @@ use super::interface_of;
 use super::page;
 use super::repr;
 use super::stored_value::{Key, StoredValue, key_error};
-use super::table::Table;
+use super::table::{Table, TableItem};
+use super::tracker;
+use crate::error::RestoreError;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.map.Map";
@@ -33,6 +36,22 @@ struct Item {
     value: StoredValue,
     /// Whether a timer removes the entry. The timer has the number of the entry.
     has_timer: bool,
+}
+
+impl TableItem for Item {
+    type Detail = bool;
+
+    fn detail(&self) -> bool {
+        self.has_timer
+    }
+
+    fn value(&self) -> Bytes {
+        Bytes::from(&self.value)
+    }
+
+    fn load(has_timer: bool, value: Bytes) -> Result<Self, RestoreError> {
+        Ok(Self { value: tracker::stored(value)?, has_timer })
+    }
 }
 
 static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -71,10 +90,10 @@ impl Map {
 
     /// Sets the value of an existing key. Its lifetime does not change.
     fn replace(&mut self, key: &Key, value: StoredValue, context: &mut Context<'_>) -> bool {
-        let Some(item) = self.entries.get_mut(key) else { return false };
-        context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
-        item.value = value;
-        true
+        self.entries.change(key, |item| {
+            context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
+            item.value = value;
+        })
     }
 
     fn remove(&mut self, key: &Key, context: &mut Context<'_>) -> Option<StoredValue> {
@@ -271,6 +290,15 @@ impl Object for Map {
 
     fn is_initial(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        self.entries.save(changes)
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        self.entries = Table::load(state, items)?;
+        Ok(())
     }
 }
 

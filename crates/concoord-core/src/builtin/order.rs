@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use bytes::Bytes;
 use concoord_protocol::value::{Exception, Value};
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,12 @@ impl From<StoredValue> for SortKey {
 impl From<SortKey> for StoredValue {
     fn from(key: SortKey) -> Self {
         Self::of(&key.0).expect("`SortKey::of` has encoded the value before")
+    }
+}
+
+impl From<&SortKey> for Bytes {
+    fn from(key: &SortKey) -> Self {
+        StoredValue::of(&key.0).expect("`SortKey::of` has encoded the value before").into()
     }
 }
 

@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::interface_of;
 use super::order::{self, SortKey};
 use super::queue::{ItemStore, Queue};
+use super::tracker::{self, Tracker};
+use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, Output};
+use crate::object::{Context, ItemChange, Items, Output};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.priorityqueue.PriorityQueue";
@@ -26,10 +28,13 @@ pub(crate) type PriorityQueue = Queue<ByPriority>;
 /// The items, sorted by priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ByPriority {
-    /// The items with their numbers, which order equal items.
+    /// The items with their numbers, which order equal items. They are decoded, since each `put`
+    /// compares many of them.
     items: BTreeSet<(SortKey, u64)>,
     /// The number of the latest item.
     put: u64,
+    #[serde(skip)]
+    tracker: Tracker,
 }
 
 impl ItemStore for ByPriority {
@@ -48,12 +53,15 @@ impl ItemStore for ByPriority {
         let entry = (item, self.put + 1);
         order::check_comparable_with_all(&self.items, &entry)?;
         self.put += 1;
+        self.tracker.add((self.put, ()), &entry.0);
         self.items.insert(entry);
         Ok(())
     }
 
     fn pop(&mut self, _: u64) -> Option<Output> {
-        self.items.pop_first().map(|(item, _)| item.into_value().into())
+        let (item, number) = self.items.pop_first()?;
+        self.tracker.remove((number, ()));
+        Some(item.into_value().into())
     }
 
     fn put_back(&mut self, item: &Value) -> Result<(), Exception> {
@@ -62,6 +70,20 @@ impl ItemStore for ByPriority {
 
     fn len(&self) -> usize {
         self.items.len()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> u64 {
+        self.tracker.save(changes, self.items.iter().map(|(item, number)| ((*number, ()), item)));
+        self.put
+    }
+
+    fn load(put: u64, saved: Items<'_>) -> Result<Self, RestoreError> {
+        let mut items = BTreeSet::new();
+        let tracker = Tracker::load(saved, |(number, ()), value| {
+            items.insert((tracker::stored(value)?.into(), number));
+            Ok(())
+        })?;
+        Ok(Self { items, put, tracker })
     }
 }
 

@@ -10,9 +10,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
+use super::sequence::Sequence;
 use super::stored_value::StoredValue;
+use super::tracker;
+use crate::error::RestoreError;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.queue.Queue";
@@ -55,6 +58,16 @@ pub(crate) trait ItemStore: Default + Send + Serialize + DeserializeOwned {
     fn due(&self) -> Option<u64> {
         None
     }
+
+    /// Reports the changed items, as [`Object::save`] does. Returns the rest of the state, which is
+    /// one number.
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> u64;
+
+    /// Creates the items that were saved.
+    ///
+    /// # Errors
+    /// If they are invalid.
+    fn load(state: u64, items: Items<'_>) -> Result<Self, RestoreError>;
 }
 
 /// A queue. Waiting calls of `get` receive items in their order, and waiting calls of `put` free
@@ -79,7 +92,7 @@ pub(crate) struct Queue<S: ItemStore> {
 
 /// First in, first out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fifo(VecDeque<StoredValue>);
+pub(crate) struct Fifo(Sequence);
 
 impl ItemStore for Fifo {
     type Item = StoredValue;
@@ -109,6 +122,14 @@ impl ItemStore for Fifo {
 
     fn len(&self) -> usize {
         self.0.len()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> u64 {
+        self.0.save(changes)
+    }
+
+    fn load(front: u64, items: Items<'_>) -> Result<Self, RestoreError> {
+        Sequence::load(front, items).map(Self)
     }
 }
 
@@ -363,6 +384,18 @@ impl<S: ItemStore> Object for Queue<S> {
             && self.putting.is_empty()
             && self.getting.is_empty()
             && self.joining.is_empty()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        let Self { maxsize, items, unfinished, putting, getting, joining } = self;
+        tracker::encode(&(maxsize, items.save(changes), unfinished, putting, getting, joining))
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        let (maxsize, rest, unfinished, putting, getting, joining) = tracker::decode(state)?;
+        *self =
+            Self { maxsize, items: S::load(rest, items)?, unfinished, putting, getting, joining };
+        Ok(())
     }
 }
 

@@ -47,13 +47,18 @@ impl StoredValue {
             let words = format!("a stored value may nest at most {STORED_DEPTH_MAX} levels deep");
             Exception::builtin("ValueError", words)
         })?;
-        to.finish().map(Self).map_err(|size| {
+        to.finish().map(fitted).map(Self).map_err(|size| {
             let words = format!(
                 "a stored value may take at most {STORED_BYTES_MAX} bytes, not {}",
                 size.bytes
             );
             Exception::builtin("ValueError", words)
         })
+    }
+
+    /// Returns the size of the encoding in bytes.
+    pub(crate) const fn size(&self) -> usize {
+        self.0.len()
     }
 
     /// Returns the value as a result or a change. It shares the bytes.
@@ -83,6 +88,17 @@ impl StoredValue {
     }
 }
 
+/// Moves bytes out of a buffer that is much larger: one that has grown may be half empty.
+fn fitted(bytes: Bytes) -> Bytes {
+    if bytes.len() <= 64 {
+        return bytes;
+    }
+    let buffer = Vec::from(bytes);
+    let is_tight = buffer.capacity() - buffer.len() <= buffer.len() / 16;
+    // An allocator may keep the whole buffer if it is only asked to shrink it.
+    if is_tight { buffer.into() } else { Bytes::copy_from_slice(&buffer) }
+}
+
 impl TryFrom<Bytes> for StoredValue {
     type Error = ValueError;
 
@@ -94,6 +110,12 @@ impl TryFrom<Bytes> for StoredValue {
 impl From<StoredValue> for Bytes {
     fn from(stored: StoredValue) -> Self {
         stored.0
+    }
+}
+
+impl From<&StoredValue> for Bytes {
+    fn from(stored: &StoredValue) -> Self {
+        stored.0.clone()
     }
 }
 

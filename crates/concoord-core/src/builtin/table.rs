@@ -1,21 +1,46 @@
 //! A dictionary in insertion order, whose entries may belong to sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::ops::Bound;
 
+use bytes::Bytes;
 use concoord_protocol::call::SessionId;
 use concoord_protocol::value::Exception;
 use concoord_protocol::version::Version;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::stored_value::{Key, StoredValue};
-use crate::object::{BoundCall, Context};
+use super::tracker::{self, Tracker};
+use crate::error::RestoreError;
+use crate::object::{BoundCall, Context, ItemChange, Items};
+
+/// Maximum bytes of an id that is saved within the key of its entry.
+const SHORT_ID_BYTES_MAX: usize = 256;
+
+/// What a [`Table`] stores for a key.
+pub(crate) trait TableItem: Sized {
+    /// The few bytes of it that are not part of its value.
+    type Detail: Clone + Debug + Ord + Serialize + DeserializeOwned;
+
+    fn detail(&self) -> Self::Detail;
+
+    /// Returns the value, without a copy.
+    fn value(&self) -> Bytes;
+
+    /// Creates the item that was saved.
+    ///
+    /// # Errors
+    /// If the value is invalid.
+    fn load(detail: Self::Detail, value: Bytes) -> Result<Self, RestoreError>;
+}
 
 /// A dictionary in insertion order, like a Python `dict`. An entry may belong to a session, and is
 /// removed when the session ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "SavedTable<T>")]
-pub(crate) struct Table<T> {
+pub(crate) struct Table<T: TableItem> {
     entries: BTreeMap<StoredValue, Entry<T>>,
     /// The ids of the keys in insertion order, by the numbers of their entries.
     order: BTreeMap<u64, StoredValue>,
@@ -27,6 +52,19 @@ pub(crate) struct Table<T> {
     /// follows from the entries alone, in any version.
     #[serde(skip)]
     respelled: BTreeSet<(StoredValue, u64)>,
+    #[serde(skip)]
+    tracker: Tracker<Part<T::Detail>>,
+}
+
+/// What is saved under the number of an entry, in this order. Most entries have only the last part.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Part<D> {
+    /// The id of the key, unless it is short.
+    LongId,
+    /// The key as the caller passed it, if it differs from its id.
+    Original,
+    /// The value of the item.
+    Value { short_id: Option<StoredValue>, owner: Option<SessionId>, detail: D },
 }
 
 /// The fields of a [`Table`] that a snapshot contains.
@@ -38,13 +76,13 @@ struct SavedTable<T> {
     inserted: u64,
 }
 
-impl<T> From<SavedTable<T>> for Table<T> {
+impl<T: TableItem> From<SavedTable<T>> for Table<T> {
     fn from(SavedTable { entries, order, owned, inserted }: SavedTable<T>) -> Self {
         let respelled = entries
             .iter()
             .filter_map(|(id, entry)| Some((entry.key(id).normal_id()?, entry.number)))
             .collect();
-        Self { entries, order, owned, inserted, respelled }
+        Self { entries, order, owned, inserted, respelled, tracker: Tracker::default() }
     }
 }
 
@@ -57,14 +95,29 @@ struct Entry<T> {
     item: T,
 }
 
-impl<T> Entry<T> {
+impl<T: TableItem> Entry<T> {
     /// Returns the key as the caller passed it.
     fn key<'a>(&'a self, id: &'a StoredValue) -> &'a StoredValue {
         self.original.as_ref().unwrap_or(id)
     }
+
+    /// Returns the key under which the value is saved.
+    fn value_key(&self, id: &StoredValue) -> (u64, Part<T::Detail>) {
+        let short_id = (id.size() <= SHORT_ID_BYTES_MAX).then(|| id.clone());
+        (self.number, Part::Value { short_id, owner: self.owner, detail: self.item.detail() })
+    }
+
+    /// Returns the keys and values under which the entry is saved.
+    fn parts(&self, id: &StoredValue) -> impl Iterator<Item = ((u64, Part<T::Detail>), Bytes)> {
+        let long_id = (id.size() > SHORT_ID_BYTES_MAX).then_some(id);
+        let long_id = long_id.map(|id| ((self.number, Part::LongId), id.into()));
+        let original =
+            self.original.as_ref().map(|key| ((self.number, Part::Original), key.into()));
+        long_id.into_iter().chain(original).chain([(self.value_key(id), self.item.value())])
+    }
 }
 
-impl<T> Default for Table<T> {
+impl<T: TableItem> Default for Table<T> {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -72,11 +125,12 @@ impl<T> Default for Table<T> {
             owned: BTreeSet::new(),
             inserted: 0,
             respelled: BTreeSet::new(),
+            tracker: Tracker::default(),
         }
     }
 }
 
-impl<T> Table<T> {
+impl<T: TableItem> Table<T> {
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -112,8 +166,13 @@ impl<T> Table<T> {
         self.entries.get(&key.id).map(|entry| &entry.item)
     }
 
-    pub(crate) fn get_mut(&mut self, key: &Key) -> Option<&mut T> {
-        self.entries.get_mut(&key.id).map(|entry| &mut entry.item)
+    /// Changes the item of a key. Returns whether there is one.
+    pub(crate) fn change(&mut self, key: &Key, change: impl FnOnce(&mut T)) -> bool {
+        let Some(entry) = self.entries.get_mut(&key.id) else { return false };
+        self.tracker.remove(entry.value_key(&key.id));
+        change(&mut entry.item);
+        self.tracker.add(entry.value_key(&key.id), entry.item.value());
+        true
     }
 
     /// Returns the number of the entry with this key. It never changes and is never used again.
@@ -159,13 +218,17 @@ impl<T> Table<T> {
             self.respelled.extend(key.original.normal_id().map(|normal| (normal, number)));
             let original = (key.original != key.id).then_some(key.original);
             self.order.insert(number, key.id.clone());
-            self.entries.insert(key.id, Entry { number, original, owner, item });
+            let entry = Entry { number, original, owner, item };
+            entry.parts(&key.id).for_each(|(part, value)| self.tracker.add(part, value));
+            self.entries.insert(key.id, entry);
             self.add_owner(number, owner, context);
             return None;
         };
         let number = entry.number;
+        self.tracker.remove(entry.value_key(&key.id));
         let before = std::mem::replace(&mut entry.item, item);
         let former = std::mem::replace(&mut entry.owner, owner);
+        self.tracker.add(entry.value_key(&key.id), entry.item.value());
         // If the owner stays the same, it already holds the entry.
         if owner != former {
             self.add_owner(number, owner, context);
@@ -178,7 +241,7 @@ impl<T> Table<T> {
     pub(crate) fn remove(&mut self, key: &Key, context: &mut Context<'_>) -> Option<T> {
         let entry = self.entries.remove(&key.id)?;
         self.order.remove(&entry.number);
-        self.forget_spelling(&key.id, &entry);
+        self.forget(&key.id, &entry);
         self.remove_owner(entry.number, entry.owner, context);
         Some(entry.item)
     }
@@ -202,6 +265,7 @@ impl<T> Table<T> {
         self.entries.clear();
         self.order.clear();
         self.respelled.clear();
+        self.tracker.clear();
     }
 
     /// Removes and returns the entries of an ended session in insertion order.
@@ -216,14 +280,48 @@ impl<T> Table<T> {
         lost
     }
 
+    /// Reports the changed entries, and returns the rest of the state.
+    pub(crate) fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        self.tracker.save(changes, self.entries.iter().flat_map(|(id, entry)| entry.parts(id)));
+        tracker::encode(&self.inserted)
+    }
+
+    /// Creates the table that was saved.
+    ///
+    /// # Errors
+    /// If the state or an item is invalid.
+    pub(crate) fn load(state: &[u8], items: Items<'_>) -> Result<Self, RestoreError> {
+        let inserted = tracker::decode(state)?;
+        let (mut entries, mut order, mut owned) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let (mut long_id, mut original) = (None, None);
+        let tracker = Tracker::load(items, |(number, part), value| {
+            match part {
+                Part::LongId => long_id = Some(tracker::stored(value)?),
+                Part::Original => original = Some(tracker::stored(value)?),
+                Part::Value { short_id, owner, detail } => {
+                    let id = long_id.take().xor(short_id).ok_or(tracker::INVALID_ITEMS)?;
+                    let item = T::load(detail, value)?;
+                    order.insert(number, id.clone());
+                    owned.extend(owner.map(|owner| (owner, number)));
+                    entries.insert(id, Entry { number, original: original.take(), owner, item });
+                }
+            }
+            Ok(())
+        })?;
+        Ok(Self { tracker, ..SavedTable { entries, order, owned, inserted }.into() })
+    }
+
     fn take(&mut self, number: u64) -> Option<(StoredValue, Entry<T>)> {
         let id = self.order.remove(&number)?;
         let entry = self.entries.remove(&id)?;
-        self.forget_spelling(&id, &entry);
+        self.forget(&id, &entry);
         Some((entry.original.clone().unwrap_or(id), entry))
     }
 
-    fn forget_spelling(&mut self, id: &StoredValue, entry: &Entry<T>) {
+    /// Handles the removal of an entry: its saved parts and its spelling go too.
+    fn forget(&mut self, id: &StoredValue, entry: &Entry<T>) {
+        entry.parts(id).for_each(|(part, _)| self.tracker.remove(part));
         if !self.respelled.is_empty()
             && let Some(normal) = entry.key(id).normal_id()
         {

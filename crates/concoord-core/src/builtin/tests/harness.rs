@@ -12,8 +12,10 @@ use crate::object::{Context, Object, ObjectEffect, Output, Reply, Step};
 
 pub(crate) type CallResult = Result<Value, Exception>;
 
-pub(crate) struct ObjectHarness<O> {
-    pub(crate) object: O,
+pub(crate) struct ObjectHarness<O: ?Sized> {
+    pub(crate) object: Box<O>,
+    /// Whether the object is replaced by its restored snapshot after each step.
+    restores: bool,
     step: Step,
     sequence: u64,
     /// The parked calls, with the times at which they time out.
@@ -40,8 +42,16 @@ pub(crate) const fn thread(session: u64, thread: u64) -> Caller {
 
 impl<O: Object> ObjectHarness<O> {
     pub(crate) fn new(object: O) -> Self {
+        Self { restores: true, ..Self::without_restores(Box::new(object)) }
+    }
+}
+
+impl<O: Object + ?Sized> ObjectHarness<O> {
+    /// Creates a harness whose object keeps what no snapshot contains: its unsaved changes.
+    pub(crate) fn without_restores(object: Box<O>) -> Self {
         Self {
             object,
+            restores: false,
             step: Step { time_ms: 1_800_000_000_000, ..Step::default() },
             sequence: 0,
             parked: BTreeMap::new(),
@@ -191,7 +201,9 @@ impl<O: Object> ObjectHarness<O> {
         for effect in effects {
             self.process(call, effect);
         }
-        self.restore_snapshot();
+        if self.restores {
+            self.restore_snapshot();
+        }
         made
     }
 

@@ -1,5 +1,6 @@
 //! Tests of all built-in classes together, and the harness for tests of one class.
 
+mod checkpoints;
 pub(super) mod harness;
 mod model;
 

@@ -179,7 +179,7 @@ fn recreated_queue_does_not_reuse_tokens() {
     harness.end_session(1);
     let mut tokens =
         waiting.map(|call| leased(harness.result_of(call).unwrap().as_ref().unwrap()).0).to_vec();
-    harness.object = LockingQueue::default();
+    *harness.object = LockingQueue::default();
     harness.returns(caller(9), "put", vec![Value::Int(3)]);
     tokens.push(get(&mut harness, 2).0);
     let tokens = tokens.iter().map(|token| {
