@@ -109,8 +109,16 @@ impl Checkpoint {
     /// Returns one checkpoint that has the effect of this one and then the later one.
     #[must_use]
     pub fn then(mut self, later: Self) -> Self {
-        // The later checkpoint may give a name to another table.
-        self.changes.0.retain(|name, _| self.tables.get(name) == later.tables.get(name));
+        // The later checkpoint may drop a table, or give it another name.
+        let renamed = self.changes.0.into_iter().filter_map(|(name, changes)| {
+            let table = self.tables.get(&name);
+            if table == later.tables.get(&name) {
+                return Some((name, changes));
+            }
+            let (name, _) = later.tables.iter().find(|(_, other)| Some(*other) == table)?;
+            Some((name.clone(), changes))
+        });
+        self.changes = NamedChanges(renamed.collect());
         self.changes.merge(later.changes);
         Self { changes: self.changes, ..later }
     }

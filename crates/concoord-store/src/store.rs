@@ -168,7 +168,7 @@ impl Store {
         let mut writer = lock(&self.0.writer);
         let mut scan = writer.scan.clone();
         let mut transaction = self.0.backend.begin()?;
-        let mut stored = BTreeMap::new();
+        let (mut stored, mut cleared) = (BTreeMap::new(), Vec::new());
         for (name, table) in tables {
             let mut to = TableWriter {
                 transaction: &mut *transaction,
@@ -178,8 +178,10 @@ impl Store {
             };
             if let Some(changes) = changes.0.get(name) {
                 for prefix in &changes.cleared {
-                    let keys = self.reader()?.keys_by_id(to.id, prefix, &[], usize::MAX)?;
-                    keys.iter().try_for_each(|key| to.set(key, None))?;
+                    let is_followed = lock(&table.0.written).is_some();
+                    to.clear(&self.reader()?, prefix, |keys| {
+                        cleared.extend(is_followed.then_some((table, keys)));
+                    })?;
                 }
                 changes.iter().try_for_each(|(key, new)| to.set(key, new))?;
             }
@@ -194,6 +196,11 @@ impl Store {
 
         // Only now does the memory follow.
         writer.scan = scan;
+        for (table, keys) in cleared {
+            if let Some(written) = lock(&table.0.written).as_mut() {
+                written.extend(keys);
+            }
+        }
         for ((name, table), (_, summary)) in tables.iter().zip(stored.values()) {
             *lock(&table.0.summary) = *summary;
             if let Some((written, changes)) =
@@ -295,9 +302,27 @@ struct TableWriter<'a> {
 }
 
 impl TableWriter<'_> {
+    /// Deletes the records with this prefix that the reader sees. Passes on their keys in batches.
+    fn clear(
+        &mut self,
+        reader: &Reader,
+        prefix: &[u8],
+        mut deleted: impl FnMut(Vec<Bytes>),
+    ) -> Result<(), StoreError> {
+        let mut start = Vec::new();
+        loop {
+            let keys = reader.keys_by_id(self.id, prefix, &start, DELETED_MAX)?;
+            let Some(last) = keys.last() else { return Ok(()) };
+            start = after(last);
+            keys.iter().try_for_each(|key| self.set(key, None))?;
+            deleted(keys);
+        }
+    }
+
     fn set(&mut self, key: &Bytes, new: Option<&Versioned>) -> Result<(), StoreError> {
         let new = new.map(|new| Record::new(key, new.version, new.value.clone()));
         let old = self.transaction.set(self.id, key, new.clone())?;
+        old.iter().try_for_each(|old| old.check(key))?;
         let scanned = self.scan.as_mut().filter(|scan| **key < *scan.next);
         for summary in scanned.map(|scan| &mut scan.found).into_iter().chain([&mut self.summary]) {
             old.iter().for_each(|old| summary.subtract(key, old));

@@ -6,11 +6,13 @@
 //! ```
 //!
 //! Numbers are little-endian. Tables are in the order of their names, and records in that of their
-//! keys. Both ends compute the summaries again, so a record can't be lost or changed unnoticed.
+//! keys. Both ends compute the summaries again, so a record can't be lost or changed unnoticed. The
+//! version of the first item is the hash of its value, which protects the names of the tables.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backend::StoreError;
 use crate::changes::NamedChanges;
@@ -58,7 +60,7 @@ impl Export {
     pub fn new(view: View) -> Self {
         let summaries = postcard::to_stdvec(&view.summaries).expect("a summary can be encoded");
         let mut start = Vec::new();
-        put_item(&[], 0, &summaries, &mut start);
+        put_item(&[], xxh3_64(&summaries), &summaries, &mut start);
         let first = Position { offset: start.len() as u64, ..Position::default() };
         Self { view, start: start.into(), positions: vec![first] }
     }
@@ -174,6 +176,9 @@ impl Import {
         self.begun.extend_from_slice(bytes);
         while let Some((key, version, value)) = self.take_item() {
             if self.announced.is_none() {
+                if !key.is_empty() || version != xxh3_64(&value) {
+                    return Err(ImportError::Invalid);
+                }
                 self.announce(postcard::from_bytes(&value).map_err(|_| ImportError::Invalid)?);
                 continue;
             }
