@@ -10,6 +10,7 @@ use bytes::Bytes;
 use concoord_store::StoreError;
 use concoord_store::backend::{Backend, Record, TableId};
 use rusqlite::ffi;
+use tempfile::TempDir;
 
 use crate::{Sqlite, lock};
 
@@ -74,12 +75,17 @@ fn version(sqlite: &Sqlite) -> Result<u64, StoreError> {
     Ok(versions[0])
 }
 
+/// Prefers memory, where a sync takes no time.
+fn folder() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
 fn open(folder: impl AsRef<Path>) -> Sqlite {
     Sqlite::new(folder.as_ref().join("store"))
 }
 
-fn copy(from: &Path) -> tempfile::TempDir {
-    let to = tempfile::tempdir().unwrap();
+fn copy(from: &Path) -> TempDir {
+    let to = folder();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
     }
@@ -87,8 +93,8 @@ fn copy(from: &Path) -> tempfile::TempDir {
 }
 
 /// Returns the folder before each write and sync, with the last version whose `write` had returned.
-fn crashes() -> Vec<(tempfile::TempDir, u64)> {
-    let folder = tempfile::tempdir().unwrap();
+fn crashes() -> Vec<(TempDir, u64)> {
+    let folder = folder();
     let (crashes, done) = (Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0)));
     let (path, list, last) = (folder.path().to_owned(), Rc::clone(&crashes), Rc::clone(&done));
     HOOK.set(Some(Box::new(move |_| {
@@ -138,7 +144,7 @@ fn crash_and_then_damage_in_the_wal_undo_no_commit() {
 
 #[test]
 fn commit_that_lacks_only_its_last_seal_is_undone() {
-    let has_two = |(folder, _): &(tempfile::TempDir, _)| {
+    let has_two = |(folder, _): &(TempDir, _)| {
         let crashed = copy(folder.path());
         version(&open(&crashed)) == Ok(2)
     };
@@ -152,7 +158,7 @@ fn commit_that_lacks_only_its_last_seal_is_undone() {
 #[test]
 fn full_disk_at_any_write_changes_nothing() {
     for others in 0.. {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = folder();
         let (sqlite, has_failed) = (open(&folder), fail(Call::Write, others, ffi::SQLITE_FULL));
         for next in 1..=3 {
             if let Err(error) = write(&sqlite, next) {
@@ -175,7 +181,7 @@ fn full_disk_at_any_write_changes_nothing() {
 #[test]
 fn nothing_is_written_or_read_after_a_failed_sync() {
     for others in 0.. {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = folder();
         let sqlite = open(&folder);
         let has_failed = fail(Call::Sync, others, ffi::SQLITE_IOERR_FSYNC);
         let done = (1..=3).take_while(|next| write(&sqlite, *next).is_ok()).count() as u64;

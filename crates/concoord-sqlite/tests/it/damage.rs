@@ -1,0 +1,154 @@
+//! A disk that changes or loses what SQLite has written.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+
+use concoord_store::{Store, StoreError};
+use fastrand::Rng;
+
+use crate::support::{Folder, Records, fill, head, keys, read, read_table, verify};
+
+const PAGE: usize = 4096;
+
+/// Returns a store with records in its file and in its WAL, some of them longer than a page.
+fn filled() -> (Folder, Store, Records) {
+    let folder = Folder::new();
+    fill(&folder.store(), 0..1000, 20).unwrap();
+    fill(&folder.store(), [7, 8], 9000).unwrap();
+    let store = folder.store();
+    for keys in [[1, 1000], [2, 9], [300, 1001]] {
+        fill(&store, keys, 5000).unwrap();
+    }
+    let records = read(&head(&store)).remove("t").unwrap();
+    (folder, store, records)
+}
+
+fn flip(folder: &Folder, name: &str, at: u64, bit: u8) {
+    let file = OpenOptions::new().read(true).write(true).open(folder.path(name)).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 1 << bit], at).unwrap();
+}
+
+/// Reads in each way. Returns whether damage was reported; all other results must be right.
+fn reports_damage(store: Result<Store, StoreError>, records: &Records) -> bool {
+    let read = || {
+        let view = store?.head()?.unwrap().view;
+        let (reader, table) = (view.reader(), &view.tables()["t"]);
+        for (key, record) in records.iter().step_by(7) {
+            assert_eq!(reader.get(table, key)?.as_ref(), Some(record));
+        }
+        assert_eq!(reader.keys(table, &[], &[], 9999)?, keys(records, &[], &[], 9999));
+        assert!(read_table(reader, table)? == *records);
+        Ok(())
+    };
+    let result: Result<(), StoreError> = read();
+    assert!(matches!(result, Ok(()) | Err(StoreError::Damaged(_))), "{result:?}");
+    result.is_err()
+}
+
+/// Returns each byte of the header, and some of each page.
+fn places(folder: &Folder, name: &str, random: &mut Rng) -> Vec<(u64, u8)> {
+    let (header, bytes) = (if name == "store" { 100 } else { 56 }, folder.bytes(name));
+    let pages = (0..bytes).step_by(1024).map(|at| random.u64(at..bytes.min(at + 1024)));
+    let places: Vec<_> = (0..header).chain(pages).chain([6144, 6159, bytes - 1]).collect();
+    places.into_iter().map(|at| (at, random.u8(..8))).collect()
+}
+
+#[test]
+fn flipped_bit_in_a_closed_or_crashed_store_gives_no_wrong_answer() {
+    let (folder, store, records) = filled();
+    let (crashed, mut random) = (folder.copy(), Rng::with_seed(1));
+    drop(store);
+    for (original, name) in [(&folder, "store"), (&crashed, "store"), (&crashed, "store-wal")] {
+        let mut reported = 0;
+        for (at, bit) in places(original, name, &mut random) {
+            let folder = original.copy();
+            flip(&folder, name, at, bit);
+            let [first, second] =
+                [0; 2].map(|_| reports_damage(Store::open(folder.backend()), &records));
+            assert_eq!(first, second, "{name} {at}");
+            reported += u32::from(first);
+        }
+        assert!(reported > 30, "{name}: {reported}");
+    }
+}
+
+#[test]
+fn flipped_bit_in_an_open_store_gives_no_wrong_answer() {
+    let (original, _store, records) = filled();
+    let mut random = Rng::with_seed(2);
+    for name in ["store", "store-wal"] {
+        let mut reported = 0;
+        for (at, bit) in places(&original, name, &mut random) {
+            let folder = original.copy();
+            let store = folder.store();
+            flip(&folder, name, at, bit);
+            reported += u32::from(reports_damage(Ok(store), &records));
+            // Closing copies the WAL, which must not give a damaged page a new seal.
+            reports_damage(Store::open(folder.backend()), &records);
+        }
+        assert!(reported > 30, "{name}: {reported}");
+    }
+}
+
+#[test]
+fn view_that_has_found_damage_shows_no_later_commit_and_nothing_is_written() {
+    let folder = Folder::new();
+    fill(&folder.store(), [1], 1).unwrap();
+    fill(&folder.store(), [2], 20_000).unwrap();
+    let store = folder.store();
+    let view = head(&store);
+    fill(&store, [1], 1).unwrap();
+    flip(&folder, "store", folder.bytes("store") - 100, 0);
+    for key in [2, 1] {
+        let found = view.reader().get(&view.tables()["t"], &[0, 0, 0, key]);
+        assert!(matches!(found, Err(StoreError::Damaged(_))), "{found:?}");
+    }
+    assert!(matches!(fill(&store, [3], 1), Err(StoreError::Damaged(_))));
+}
+
+#[test]
+fn file_that_is_cut_or_has_a_page_in_another_place_gives_no_wrong_answer() {
+    let (folder, store, records) = filled();
+    let crashed = folder.copy();
+    drop(store);
+    let whole = fs::read(folder.path("store")).unwrap();
+    for at in (PAGE..whole.len()).step_by(PAGE) {
+        let mut moved = whole.clone();
+        moved.copy_within(at - PAGE..at, at);
+        for bytes in [&moved, &whole[..at], &whole[..at + 100], b"not a database"] {
+            fs::write(folder.path("store"), bytes).unwrap();
+            let is_reported = reports_damage(Store::open(folder.backend()), &records);
+            assert!(is_reported || bytes.len() > at);
+        }
+    }
+    for name in ["store", "store-wal"] {
+        let folder = crashed.copy();
+        fs::write(folder.path(name), []).unwrap();
+        assert!(reports_damage(Store::open(folder.backend()), &records), "{name}");
+    }
+}
+
+#[test]
+fn scan_finds_each_lost_write() {
+    let folder = Folder::new();
+    fill(&folder.store(), (0..1200).step_by(2), 50).unwrap();
+    let old = fs::read(folder.path("store")).unwrap();
+    fill(&folder.store(), (0..1200).step_by(45), 50).unwrap();
+    let (new, state) = (fs::read(folder.path("store")).unwrap(), read(&head(&folder.store())));
+    let mut found_by_scan = 0;
+    for (number, page) in old.chunks(PAGE).enumerate() {
+        let mut mixed = new.clone();
+        mixed[number * PAGE..][..PAGE].copy_from_slice(page);
+        fs::write(folder.path("store"), mixed).unwrap();
+        let error = match Store::open(folder.backend()) {
+            Ok(store) => verify(&store).inspect_err(|_| found_by_scan += 1).map(|()| {
+                assert!(read(&head(&store)) == state, "page {number}");
+            }),
+            Err(error) => Err(error),
+        };
+        assert!(matches!(error, Ok(()) | Err(StoreError::Damaged(_))), "{error:?}");
+    }
+    assert!(found_by_scan > 5, "{found_by_scan}");
+}
