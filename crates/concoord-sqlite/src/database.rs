@@ -154,7 +154,7 @@ impl Drop for Database {
         let writer = lock(&self.writer);
         let is_unused = wal_bytes(&self.path).is_ok_and(|bytes| bytes == 0);
         if is_unused || self.empty_wal(&writer) {
-            // The writer is closed after the readers. It then removes the WAL, which could also stay.
+            // The writer is closed last, and then removes the WAL. It does no harm if that stays.
             drop(writer.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false));
         }
     }

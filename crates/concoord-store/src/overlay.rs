@@ -1,4 +1,4 @@
-//! The records as a worker sees them: those of the store, and its own changes that are not there yet.
+//! The records as a worker sees them: those of the store, and its changes that are not there yet.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;

@@ -121,7 +121,7 @@ fn other_users_of_sqlite_get_no_seals_and_can_read_a_crashed_store() {
     assert_eq!(tool.query_one("PRAGMA integrity_check", [], |row| row.get(0)), Ok("ok".to_owned()));
 }
 
-/// Runs a test again in a process of its own, which ignores the signal for a file that is too large.
+/// Runs a test again in a process of its own, which a file that is too large does not end.
 fn run_in_child(test: &str, variable: &str, value: impl AsRef<std::ffi::OsStr>) {
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"trap '' XFSZ; exec "$0" --exact "$1""#]);
