@@ -4,7 +4,6 @@
 //! replicated state: a built-in class from its first cluster version on, and an embedded class
 //! since the cluster was founded with it, or an upgrade has added it.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,11 +15,13 @@ use crate::object::Object;
 /// Classes by their dotted names. [`builtin::classes`](crate::builtin::classes) returns those that
 /// every replica has.
 #[derive(Clone, Debug)]
-pub struct Classes(BTreeMap<&'static str, Class>);
+pub struct Classes(Vec<Class>);
 
 /// A class in the registry.
 #[derive(Clone)]
 pub struct Class {
+    /// The name in the interface. With this copy, a search reads less memory.
+    name: &'static str,
     interface: &'static Interface,
     constructor: Arc<dyn Fn() -> Box<dyn Object> + Send + Sync>,
     /// The first cluster version that has this built-in class; `None` for an embedded class.
@@ -29,7 +30,7 @@ pub struct Class {
 
 impl Classes {
     pub(crate) const fn empty() -> Self {
-        Self(BTreeMap::new())
+        Self(Vec::new())
     }
 
     /// Adds an embedded class. `constructor` creates an object in its initial state, and must
@@ -61,20 +62,24 @@ impl Classes {
     ) -> Self {
         let interface = constructor().interface();
         let constructor = Arc::new(move || Box::new(constructor()) as Box<dyn Object>);
-        let other = self.0.insert(&interface.class, Class { interface, constructor, since });
-        assert!(other.is_none(), "the class {} is registered twice", interface.class);
+        let name = interface.class.as_str();
+        assert!(self.get(name).is_none(), "the class {name} is registered twice");
+        let position = self.0.partition_point(|class| class.name < name);
+        self.0.insert(position, Class { name, interface, constructor, since });
         self
     }
 
     /// Returns the class with this dotted name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Class> {
-        self.0.get(name)
+        // Each call comes here. The names begin alike, but few have the same length. So this beats
+        // a search by their order.
+        self.iter().find(|class| class.name == name)
     }
 
     /// Returns all classes, in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Class> {
-        self.0.values()
+        self.0.iter()
     }
 
     /// Returns the interfaces of the built-in classes.
@@ -110,6 +115,6 @@ impl Class {
 
 impl fmt::Debug for Class {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.interface.class)
+        f.write_str(self.name)
     }
 }
