@@ -34,7 +34,12 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn find(&self, class: &str, name: &str) -> Option<ObjectId> {
-        self.ids.get(class)?.get(name).copied()
+        let objects = self.ids.get(class)?;
+        // Comparing an empty `String` is slow with AVX-512: `memcmp` touches its dangling pointer.
+        if name.is_empty() {
+            return objects.first_key_value().filter(|(first, _)| first.is_empty()).map(|it| *it.1);
+        }
+        objects.get(name).copied()
     }
 
     pub(super) fn name(&self, id: ObjectId) -> Option<&ObjectName> {
