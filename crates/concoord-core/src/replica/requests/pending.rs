@@ -102,6 +102,10 @@ impl PendingRequests {
     }
 
     pub(super) fn remove(&mut self, key: RequestKey) -> Option<PendingRequest> {
+        // Each reply looks for a cancellation, whose key would follow those of all calls.
+        if *self.requests.last_key_value()?.0 < key {
+            return None;
+        }
         self.requests.remove(&key).inspect(|ended| self.ended(ended))
     }
 
