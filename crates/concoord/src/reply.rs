@@ -17,6 +17,10 @@ pub(crate) fn encode(
     class: Option<&str>,
 ) -> Result<Bytes, Error> {
     check_method(method, class)?;
+    if arguments.is_empty() {
+        // A writer would allocate.
+        return Ok(Bytes::new());
+    }
     let mut to = ValueWriter::new(SizeLimit::of(ARGUMENT_BYTES_MAX));
     to.arguments(arguments).map_err(Error::Encode)?;
     to.finish().map_err(|error| Error::TooLarge { bytes: error.bytes, max: ARGUMENT_BYTES_MAX })
