@@ -45,9 +45,9 @@ use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_cl
 use crate::task::Task;
 
 /// How often the driver yields before a turn at most. It yields again only if that has brought at
-/// least [`MANY_EVENTS`].
-const COLLECT_MAX: usize = 4;
-const MANY_EVENTS: usize = 16;
+/// least [`NEW_EVENTS_MIN`].
+const COLLECT_MAX: usize = 16;
+const NEW_EVENTS_MIN: usize = 2;
 
 /// How long a replica that is stopped may take to leave the view.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -387,13 +387,13 @@ impl Driver {
     }
 
     /// Yields, so that tasks with readable sockets can post their events for this turn. Repeats that
-    /// while it brings many: each log entry and each message to a peer then carries more calls.
+    /// while it brings more: each log entry and each message to a peer then carries more calls.
     async fn collect_events(&self) {
         let mut collected = 0;
         for _ in 0..COLLECT_MAX {
             tokio::task::yield_now().await;
             let pending = self.inbox.len();
-            if pending < collected + MANY_EVENTS {
+            if pending < collected + NEW_EVENTS_MIN {
                 return;
             }
             collected = pending;
