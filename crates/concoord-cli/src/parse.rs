@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use concoord::Bootstrap;
+use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 
 use super::exit::Failure;
@@ -18,6 +19,20 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     match Duration::try_from_secs_f64(seconds) {
         Ok(duration) if !duration.is_zero() => Ok(duration),
         Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
+    }
+}
+
+/// Parses a size: `4096`, `128MiB`, `1.5 GB`.
+pub(crate) fn size(text: &str) -> Result<u64, String> {
+    let size = text.parse::<bytesize::ByteSize>();
+    size.map(|size| size.as_u64()).map_err(|_| "write a size, such as 128MiB or 2GB".into())
+}
+
+/// Parses the value of `--cache`: a size, or a number of objects as in `10 objects`.
+pub(crate) fn cache_limit(text: &str) -> Result<CacheLimit, String> {
+    match text.strip_suffix("objects").and_then(|count| count.trim().parse().ok()) {
+        Some(count) => Ok(CacheLimit::Objects(count)),
+        None => size(text).map(CacheLimit::Bytes),
     }
 }
 

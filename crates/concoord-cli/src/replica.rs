@@ -14,6 +14,7 @@ use concoord::{Bootstrap, Error, Options as ClientOptions};
 use concoord_auth::{Credentials, KeyStore};
 use concoord_core::builtin;
 use concoord_protocol::address::Address;
+use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
@@ -31,7 +32,7 @@ use super::cluster_options::{KeyOption, with_key};
 use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::parse::{package_rule, seconds};
+use super::parse::{cache_limit, package_rule, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
@@ -94,6 +95,9 @@ pub(crate) struct Options {
     /// How long a call of a Python object may take [default: 30]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     apply_timeout: Option<Duration>,
+    /// The memory for Python objects that are not in use [default: 128MiB]
+    #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
+    cache: Option<CacheLimit>,
     /// How long a client may be silent before its session expires [default: 10]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     session_timeout: Option<Duration>,
@@ -111,7 +115,7 @@ pub(crate) struct Options {
         long,
         requires = "boot",
         conflicts_with_all = [
-            "learner", "python", "packages", "apply_timeout", "session_timeout", "dead_timeout",
+            "learner", "python", "packages", "apply_timeout", "cache", "session_timeout", "dead_timeout",
             "peer_death"
         ]
     )]
@@ -450,6 +454,7 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
     worker.packages = options.packages;
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
+    worker.cache = options.cache.unwrap_or_default();
     ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }
 }
 

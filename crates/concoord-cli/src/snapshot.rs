@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_auth::{KeyStore, Signed};
-use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
 use concoord_core::format::snapshot_file::Writer;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_server::node::config::{Backup, FieldMatching};
 use concoord_server::storage::{BackupFile, BackupFileError};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value as Json, json};
 
 use self::backup_io::{BackupOutput, open_input};
@@ -89,7 +89,7 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
         Command::Save(options) => save(options),
         Command::Restore(Restore { file, trust, by_position, options }) => {
             let key_file = options.key.credentials().path();
-            let BackupFile { metadata, snapshot, signer } = read(file, &key_file)?;
+            let BackupFile { metadata, snapshot, tables, signer, .. } = read(file, &key_file)?;
             if signer.is_none() && !trust {
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
@@ -101,12 +101,12 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             }
             let fields =
                 if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
-            replica::run(options, installed, Some(Backup { metadata, snapshot, fields }))
+            replica::run(options, installed, Some(Backup { metadata, snapshot, tables, fields }))
         }
         Command::Show(Show { file, key, json }) => {
-            let BackupFile { metadata, snapshot, signer } = read(file, &key.credentials().path())?;
-            let object_bytes = snapshot.object.as_ref().map(|object| object.len() as u64);
-            let shown = describe(&metadata, &snapshot, object_bytes, signer)?;
+            let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
+                read(file, &key.credentials().path())?;
+            let shown = describe(&metadata, &snapshot, content_bytes, signer)?;
             say_result(*json, &shown, &fields(&shown));
             Ok(())
         }
@@ -159,7 +159,7 @@ fn save(options: &Save) -> Result<(), Failure> {
     finish(writer).map_err(unwritten)?;
 
     let SnapshotHeader { index, term, object, .. } = header;
-    let snapshot = Snapshot { index, term, state: state.freeze(), object: None };
+    let snapshot = Snapshot { index, term, state: state.freeze(), content: Content::Nothing };
     let shown = describe(&metadata, &snapshot, object, key.map(|key| key.public().id()))?;
     print(options.json, &shown, &fields(&shown));
     Ok(())
@@ -199,7 +199,11 @@ fn progress(bytes: u64) -> ProgressBar {
 }
 
 fn read(file: &Path, key_file: &Path) -> Result<BackupFile, Failure> {
-    let opened = open_input(file).map_err(BackupFileError::Unreadable);
+    let opened = open_input(file).map_err(BackupFileError::Unreadable).map(|file| {
+        // It shows each pass over the file: the check, and then the import.
+        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        progress(bytes).with_finish(ProgressFinish::AndClear).wrap_read(file)
+    });
     opened.and_then(|opened| BackupFile::read(opened, key_file)).map_err(|error| {
         let exit = match error {
             BackupFileError::Unreadable(_) | BackupFileError::Flawed(_) => Exit::Failed,

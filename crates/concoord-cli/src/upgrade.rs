@@ -266,7 +266,8 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
         &CallOptions::default(),
         Operation::Upgrade.method(),
         &request.to_arguments(),
-        request.timeout.saturating_add(ANSWER_TIMEOUT),
+        // The migration in the background takes as long as it needs.
+        Duration::MAX,
         &mut || interrupted.load(Ordering::Relaxed),
     );
     let Err(error) = result else { return Ok(()) };

@@ -6,6 +6,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::version::UnsupportedVersion;
+use concoord_store::StoreError;
 use thiserror::Error;
 
 /// Why a replica can't start or continue.
@@ -23,6 +24,8 @@ pub enum FatalError {
     InvalidEntry(u64, postcard::Error),
     #[error("this replica can't host the cluster's objects: {0}")]
     WorkerRestore(ExternalError),
+    #[error("{0}; this replica stops")]
+    Store(StoreError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
@@ -42,6 +45,8 @@ pub enum RestoreError {
     InvalidObject(postcard::Error),
     #[error("the snapshot of a witness can't be read: {0}")]
     InvalidView(postcard::Error),
+    #[error("{0}. `concoord rebuild` sets the data folder aside")]
+    Store(#[from] StoreError),
     #[error("the snapshot contains an invalid view")]
     ImpossibleView,
     #[error("the snapshot contains an object without a name")]

@@ -22,10 +22,13 @@ mod idempotency;
 mod objects;
 mod pending_upgrade;
 mod queries;
+mod records;
 pub(crate) mod session;
 mod state;
+mod stored_objects;
 #[cfg(test)]
 mod tests;
+mod tracked;
 mod upgrade_steps;
 mod version1;
 mod waits;
@@ -43,6 +46,7 @@ use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
+use concoord_store::Changes;
 
 pub(crate) use self::answer_hash::AnswerHash;
 use self::applying::{Applying, RESULT_LIMIT};
@@ -51,13 +55,16 @@ use self::catalog::FoundClass;
 pub(crate) use self::catalog::{Catalog, check_registered};
 pub(crate) use self::encoding::CapturedState;
 use self::hosted_steps::HostedSteps;
+pub(crate) use self::hosted_steps::StepResult;
 use self::objects::Objects;
+pub(crate) use self::records::TABLE;
+use self::records::{Loading, Saving};
 use self::session::{Admission, CallStatus};
 pub(crate) use self::state::State;
 use crate::builtin;
 use crate::classes::Classes;
 use crate::error::{MissingClass, RestoreError};
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::{Command, StepId, Times};
 
 /// The classes that a replica starts with. A new cluster has these. A replica of an existing cluster
@@ -131,6 +138,8 @@ impl Machine {
         }
         if state.view.version < Version::V2 {
             version1::limit_embedded(state, self.objects.classes());
+        } else {
+            version1::drop_hosted_names(state);
         }
     }
 
@@ -144,6 +153,8 @@ impl Machine {
             number: view.number + 1,
             ..own
         };
+        // Its operator has gone. A backup has no deferred steps.
+        self.state.upgrade = None;
         self.state.skip_lost_steps(wall_ms.max(self.state.time_ms));
     }
 
@@ -158,26 +169,56 @@ impl Machine {
         Arc::make_mut(&mut self.state.catalog).code = code;
     }
 
-    /// Copies the present state, without the hosted objects.
+    /// Copies the whole state, without the hosted objects.
     pub(crate) fn capture(&self) -> CapturedState {
-        CapturedState { state: self.state.clone(), objects: self.objects.encode() }
+        let (state, objects) = (self.state.clone(), self.objects.encode());
+        CapturedState { sessions: state.sessions.len(), state, objects, late: Vec::new() }
     }
 
-    /// Replaces the state by a snapshot. Returns the state that the worker must restore.
-    pub(crate) fn restore(&mut self, snapshot: &Snapshot) -> Result<Option<Bytes>, RestoreError> {
-        let (mut state, objects) = State::decode(&snapshot.state, self.default_class())?;
+    /// Returns what has changed since the last checkpoint, for that at `index`.
+    pub(crate) fn checkpoint(&mut self, index: u64) -> (CapturedState, Changes) {
+        let mut saving = Saving { index, changes: Changes::default() };
+        self.state.save(&mut saving);
+        self.objects.save(&mut saving);
+        let (state, sessions) = (self.state.without_records(), self.state.sessions.len());
+        (CapturedState { state, sessions, objects: Vec::new(), late: Vec::new() }, saving.changes)
+    }
+
+    /// Returns the state for the first snapshot of a cluster that continues this backup, whose
+    /// tables it keeps.
+    pub(crate) fn rebase(&self, backup: &Snapshot) -> Bytes {
+        let captured = CapturedState::decode(&backup.state, self.default_class());
+        let mut captured = captured.expect("the backup was restored");
+        // The late results stay, since the tables lack them. So they must not be counted yet.
+        let State { calls, answers, .. } = captured.state;
+        captured.state = State { calls, answers, ..self.state.without_records() };
+        captured.encode()
+    }
+
+    /// Replaces the state by a snapshot, without the hosted objects.
+    pub(crate) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
+        let mut captured = CapturedState::decode(&snapshot.state, self.default_class())?;
+        let state = &mut captured.state;
         if !state.view.is_valid() {
             return Err(RestoreError::ImpossibleView);
         }
         if state.view.version < Version::V2 {
-            version1::limit_embedded(&mut state, self.objects.classes());
+            version1::limit_embedded(state, self.objects.classes());
         }
         check_registered(&state.catalog.embedded, self.objects.classes())?;
-        self.objects.restore(objects, &state.directory)?;
+        if let Content::Tables(view) = &snapshot.content {
+            let table = &view.tables().get(TABLE).cloned().unwrap_or_default();
+            let from = Loading { reader: view.reader(), table };
+            state.load(from)?;
+            self.objects.load(from, &state.directory)?;
+        } else {
+            self.objects.restore(std::mem::take(&mut captured.objects), &state.directory)?;
+        }
+        captured.record_late_results();
         // The hosted objects may have timers. The worker reports them with its next answer.
-        self.steps.reset(state.clock_ms);
-        self.state = state;
-        Ok(if self.has_worker() { snapshot.object.clone() } else { None })
+        self.steps.reset(captured.state.clock_ms);
+        self.state = captured.state;
+        Ok(())
     }
 }
 
@@ -244,20 +285,18 @@ impl Machine {
                 }
             }
             Command::Checkpoint(since) => {
-                // Several requests may be in the log. Only the first one has an effect. During an
-                // upgrade none has, since the hosted objects must not change.
+                // Several requests may be in the log. Only the first one has an effect.
                 if since == at.state.last_checkpoint
-                    && at.state.upgrade.is_none()
-                    && at.state.catalog.has_worker()
+                    && (at.state.has_store() || version1::has_checkpoints(at.state))
                 {
-                    at.state.last_checkpoint = index;
-                    at.emit(Effect::Checkpoint);
+                    at.checkpoint();
                 }
             }
             Command::Skip(step) => steps.skip(at, step),
             // Several leaders may have decided. The first decision in the log counts.
-            Command::EndUpgrade(id, _)
+            Command::EndUpgrade(id, _) | Command::PauseForUpgrade(id)
                 if at.state.upgrade.as_ref().is_none_or(|it| it.migration.id != id) => {}
+            Command::PauseForUpgrade(_) => upgrade_steps::pause(at, steps),
             Command::EndUpgrade(_, Ok(())) => upgrade_steps::commit(at, steps, objects)?,
             Command::EndUpgrade(_, Err(error)) => steps.abort_upgrade(at, error),
             // The timers of the other objects have fired in `begin`.
@@ -274,23 +313,35 @@ impl Machine {
         self.steps.abort_upgrade(at, UpgradeError::VersionRaised);
     }
 
-    /// Applies a change of the view.
-    pub(crate) fn apply_change(&mut self, change: Change) {
+    /// Applies the change of the view in the entry at `index`. Returns whether a checkpoint follows.
+    pub(crate) fn apply_change(&mut self, index: u64, change: Change) -> bool {
+        let had_store = self.state.has_store();
+        // A new member needs a snapshot in which it is one.
+        let adds_member = matches!(&change, Change::Add(member) if !member.witness);
         self.state.view.apply(change);
         // A replica that joins now must not depend on a later entry for this: it may continue alone
         // before it applies one.
         self.state.skip_steps_lost_by_force();
+        let gets_store = self.state.has_store() && !had_store;
+        if gets_store {
+            version1::drop_hosted_names(&mut self.state);
+        }
+        let is_checkpoint = gets_store || had_store && adds_member;
+        if is_checkpoint {
+            self.state.last_checkpoint = index;
+        }
+        is_checkpoint
     }
 
-    /// Records the progress of the worker. While a snapshot is being captured, the captured state
-    /// is updated as well. Returns the hash to compare with other replicas, and the reply to the
-    /// client. Returns `None` if the number belongs to a read.
+    /// Records the progress of the worker, and shows its result to `observe`. Returns the hash to
+    /// compare with other replicas, and the reply to the client; `None` if the number belongs to a
+    /// read.
     pub(crate) fn done(
         &mut self,
-        done: StepProgress,
-        captured: Option<&mut State>,
+        done: &StepProgress,
+        observe: impl FnOnce(&StepResult),
     ) -> Option<(AnswerHash, Option<Effect>)> {
-        self.steps.done(done, &mut self.state, captured)
+        self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
     }
 
     /// Sets the log time at which the next timer of the worker fires.
@@ -347,8 +398,7 @@ impl Machine {
 
     /// Turns a read of a hosted object into a request for the worker.
     pub(crate) fn hosted_read(&mut self, call: Call) -> HostedCall {
-        let class = self.state.catalog.resolve(&call.object.class).to_owned();
-        let step = HostedStep::Call(calls::method_call(call.id(), &class, call));
+        let step = calls::hosted_read(&self.state, &self.objects, call);
         HostedCall { number: self.next_number(), step }
     }
 }
@@ -421,8 +471,7 @@ impl Machine {
 
     /// Returns the log time at which the next timer fires.
     pub(crate) fn due(&self) -> Option<u64> {
-        let worker_due =
-            self.steps.due.filter(|_| self.has_worker() && self.state.upgrade.is_none());
+        let worker_due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused());
         self.state.waits.next().into_iter().chain(worker_due).min()
     }
 
@@ -437,13 +486,18 @@ impl Machine {
         self.steps.with_deferred(&self.state).next().map_or(self.state.step, |first| first.step - 1)
     }
 
-    /// Returns a digest of the whole state. It covers the objects in this process, and all results of
-    /// hosted objects.
+    /// Returns a digest of the whole state. It covers the results of all calls. In version 1 it also
+    /// covers the objects in this process, and so takes long.
     ///
     /// Returns 0 while the worker has unfinished calls. The state then contains more than the last
     /// finished entry, and replicas may differ in the rest.
     pub(crate) fn digest(&self) -> u64 {
-        if self.steps.count() > 0 { 0 } else { self.state.digest(self.objects.digest()) }
+        if self.steps.count() > 0 {
+            0
+        } else {
+            let objects = if self.state.has_store() { Vec::new() } else { self.objects.encode() };
+            self.state.digest(version1::digest(&objects))
+        }
     }
 }
 

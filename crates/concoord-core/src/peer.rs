@@ -50,6 +50,10 @@ pub enum PeerMessage {
     Divergence(u64, u64, DivergenceMessage),
     /// For the leader: the sender has migrated its objects for this upgrade, or has failed to.
     Prepared(UpgradeId, Result<(), ExternalError>),
+    /// For the leader: the sender has migrated its objects in the background, or has failed to.
+    Migrated(UpgradeId, Result<(), ExternalError>),
+    /// The store of the sender had this digest at the checkpoint with this index and term.
+    StoreDigest((u64, u64), u64),
 }
 
 /// A reason why a replica should not lead. Later variants are more severe.

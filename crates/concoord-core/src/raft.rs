@@ -129,7 +129,7 @@ pub(crate) enum Committed {
     /// The content of an entry. It is empty for the first entry of a new leader.
     Entry { index: u64, term: u64, data: Bytes },
     /// A change of the members; `None` if the library refused it.
-    Change { index: u64, change: Option<Change> },
+    Change { index: u64, term: u64, change: Option<Change> },
     /// The state after all entries so far.
     Snapshot(Snapshot),
 }
@@ -137,7 +137,9 @@ pub(crate) enum Committed {
 impl Committed {
     fn of(mut entry: Entry) -> Self {
         match change_of(&entry) {
-            Some(change) => Self::Change { index: entry.index, change: Some(change) },
+            Some(change) => {
+                Self::Change { index: entry.index, term: entry.term, change: Some(change) }
+            }
             None => Self::Entry { index: entry.index, term: entry.term, data: entry.take_data() },
         }
     }
@@ -597,7 +599,7 @@ impl Consensus {
         let mut envelope = Envelope::pack(message);
         if envelope.has_snapshot() {
             let offer = self.node.store().offers.state(to, snapshot_index).ok_or(to)?;
-            envelope.put_snapshot(offer.state.clone(), offer.object.clone());
+            envelope.put_snapshot(offer.state.clone(), offer.content.clone());
         }
         Ok(envelope)
     }
@@ -645,7 +647,7 @@ impl Consensus {
                 None
             }
         };
-        Committed::Change { index, change }
+        Committed::Change { index, term: entry.term, change }
     }
 
     /// Messages to that peer were lost.

@@ -34,6 +34,7 @@
 //! - `member_events`: handshakes, requests of operators, and new views;
 //! - `solo`: it continues alone;
 //! - `entries`: it applies the log;
+//! - `store_events`: the store answers, or fails;
 //! - `status`: what the server asks.
 
 mod base;
@@ -51,6 +52,7 @@ mod snapshots;
 mod solo;
 mod start;
 mod status;
+mod store_events;
 mod turn;
 mod upgrades;
 mod witness;
@@ -62,13 +64,15 @@ use concoord_protocol::message::{Answer, ClientHello, Request, StepProgress, Wel
 use concoord_protocol::view::ReplicaId;
 
 use self::base::{Actions, Base, Phase};
-pub use self::events::{Action, CodeAction, Config, Contact, Event, StopReason, WorkerAction};
+pub use self::events::{
+    Action, CodeAction, Config, Contact, Event, SavedChanges, StopReason, StoreAction, WorkerAction,
+};
 use self::health::{Health, RecoveryAction};
 use self::membership::Membership;
 use self::peers::Peers;
 use self::requests::Requests;
 use self::snapshots::Snapshots;
-use self::upgrades::Upgrades;
+use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::Persist;
 pub use crate::machine::Hosting;
@@ -176,8 +180,20 @@ impl Replica {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
             Event::SetsFound(id) => snapshots.handle_sets_found(id, &mut base.capturing(actions)),
+            Event::Changes(number, saved) => {
+                snapshots.handle_changes(number, saved, &mut base.capturing(actions));
+            }
+            Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
+            Event::Stored(at, summaries) => self.handle_stored(at, summaries),
+            Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),
+            Event::StoreFailed(error) => self.handle_store_failure(error),
+            Event::Migrated(id, result) => {
+                self.handle_migration(self.base.id(), (id, Stage::Background), result);
+            }
             Event::Restored(result) => self.handle_restored(result),
-            Event::Prepared(id, result) => self.handle_prepared(self.base.id(), id, result),
+            Event::Prepared(id, result) => {
+                self.handle_migration(self.base.id(), (id, Stage::Pause), result)
+            }
             Event::MigrationFailedAfterCommit(reason) => {
                 health.handle_failed_migration(reason, base.now());
             }
@@ -202,7 +218,7 @@ impl Replica {
                 self.actions.answer(connection, Answer::Status(status));
             }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
-            request if self.base.is_witness() || self.health.has_diverged() => {
+            request if self.base.is_witness() || self.has_wrong_state() => {
                 self.refuse(connection, &request);
             }
             Request::KeepAlive(session) => match self.not_ready() {
@@ -301,7 +317,13 @@ impl Replica {
                 let recovery = health.handle_ran_elsewhere(call, base.facts());
                 self.perform(recovery);
             }
-            PeerMessage::Prepared(id, result) => self.handle_prepared(from, id, result),
+            PeerMessage::Prepared(id, result) => {
+                self.handle_migration(from, (id, Stage::Pause), result)
+            }
+            PeerMessage::Migrated(id, result) => {
+                self.handle_migration(from, (id, Stage::Background), result)
+            }
+            PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
                 let epoch = (recovery_epoch, fork);
                 let recovery =
@@ -313,14 +335,14 @@ impl Replica {
 
     /// Passes a message to the consensus, unless this replica must ignore it.
     fn handle_envelope(&mut self, from: ReplicaId, envelope: Envelope) {
-        let Self { base, requests, peers, health, .. } = self;
+        let Self { base, requests, peers, snapshots, health, .. } = self;
         let is_valid = envelope.from() == from && envelope.to() == base.id();
         // The peer repeats a request for a read index that gets no answer.
         let is_ignored = envelope.asks_to_read()
             && requests.has_contested_expiration(&base.consensus)
             || peers.code().would_misread(&envelope, base.facts());
         if is_valid && !is_ignored && !matches!(base.phase(), Phase::AwaitingGreeting { .. }) {
-            let is_full = health.is_worker_full(base.facts());
+            let is_full = health.is_worker_full(base.facts()) || snapshots.is_full();
             base.consensus.receive(envelope, is_full);
         }
     }
@@ -331,7 +353,7 @@ impl Replica {
         base.machine.set_worker_due(due);
         for progress in done {
             let number = progress.number();
-            match base.machine.done(progress.clone(), snapshots.captured_state_before(number)) {
+            match base.machine.done(&progress, |result| snapshots.record(number, result)) {
                 Some((answer, effect)) => {
                     health.record_answer(answer);
                     if let Some(effect) = effect {
@@ -360,7 +382,12 @@ impl Replica {
     }
 
     /// That replica has migrated its objects, or has failed to.
-    fn handle_prepared(&mut self, by: ReplicaId, id: UpgradeId, result: Result<(), ExternalError>) {
+    fn handle_migration(
+        &mut self,
+        by: ReplicaId,
+        id: (UpgradeId, Stage),
+        result: Result<(), ExternalError>,
+    ) {
         self.upgrades.record(by, id, result);
         // A follower does not react to a peer's report. Otherwise two followers that each take the
         // other for the leader would exchange reports for ever.
@@ -371,6 +398,7 @@ impl Replica {
 
     fn handle_persisted(&mut self, number: u64) {
         let solo = self.base.consensus.persisted(number);
+        self.snapshots.persisted(number);
         self.membership.persisted(number, self.base.facts(), &mut self.actions);
         if let Some(view) = solo {
             self.went_solo(view);
@@ -401,6 +429,7 @@ impl Replica {
         if self.base.clock.is_every(CHECK_TICKS) {
             self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);
             self.snapshots.renew_checkpoint(&self.base.capturing(&mut self.actions));
+            self.snapshots.report_digest(self.base.facts(), &mut self.actions);
             self.advance_upgrade();
             let Self { base, actions, health, .. } = self;
             witness::report_replicated_index(base.facts(), actions);

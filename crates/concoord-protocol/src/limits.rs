@@ -56,7 +56,7 @@ pub const NAME_BYTES_MAX: usize = 1024;
 /// Maximum bytes of a host name or program name that a client reports. Each session stores both.
 pub const ORIGIN_TEXT_BYTES_MAX: usize = 64;
 
-/// Maximum number of objects that a cluster stores. A lock that is held takes about 300 bytes on
+/// Maximum number of built-in and embedded objects of a cluster. A lock that is held takes about 300 bytes on
 /// each replica; a free lock is not stored.
 pub const OBJECTS_MAX: usize = 1_000_000;
 
@@ -239,10 +239,14 @@ pub const LOG_BYTES_MAX: usize = 8 << 20;
 /// the transfer must finish before the log has grown by this amount.
 pub const LOG_HELD_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of log after which a leader creates a new checkpoint of a state that contains sets
-/// (`Command::Checkpoint`). So replicas that lag can start from
-/// a recent snapshot. It is rare, since calls wait meanwhile.
-pub const CHECKPOINT_LOG_BYTES: usize = 32 << 20;
+/// Calls after which the leader proposes a checkpoint. A new worker runs them again in a second.
+pub const CHECKPOINT_CALLS: usize = 64 << 10;
+
+/// Bytes of entries after which it does so. Each replica keeps them in memory until then.
+pub const CHECKPOINT_ENTRY_BYTES: usize = 16 << 20;
+
+/// Bytes of changed records that wait for the store, from which on a replica takes no more calls.
+pub const UNSTORED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum bytes of log that a replica keeps after the last checkpoint. All uncommitted entries
 /// fit, and all entries up to the next checkpoint. Beyond this size, a replica that lags must wait

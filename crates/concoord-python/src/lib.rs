@@ -47,7 +47,7 @@ mod _concoord {
     #[pymodule_export]
     use super::value::{decode, encode};
     #[pymodule_export]
-    use super::worker::Worker;
+    use super::worker::{Records, Worker};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -2,41 +2,39 @@
 //!
 //! The worker receives frames of [`ToWorker`] and sends frames of [`FromWorker`] over the socket
 //! that is its standard input. It ends when the replica closes the socket. The part in Python
-//! (imports, clock, forks) is `concoord._host.worker`. The worker does its work in one thread,
+//! (imports, clock, forks) is `concoord._host`. The worker does its work in one thread,
 //! because it forks to write snapshots.
 
+mod records;
+mod saving;
+mod socket;
+mod steps;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, IoSliceMut, PipeReader, Read, Write};
-use std::mem::MaybeUninit;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{
-    FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, Written,
+    ExportPage, FromWorker, HostedCall, HostedStep, SnapshotId, StepProgress, ToWorker,
     read_message, take_frame, write_frame,
 };
-use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
-use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyValueError};
+use pyo3::exceptions::{PyRuntimeError, PyValueError};
+use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
-use rustix::cmsg_space;
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::Signal;
 
+pub(crate) use self::records::Records;
+use self::saving::Snapshot;
+use self::socket::{READ_BYTES, is_gone, receive};
+use self::steps::Host;
 use crate::interface::{self, InterfaceTuple};
-use crate::value::{arguments_to_python, encode_raised, encode_result};
-
-/// Limit for one read from the socket, in bytes.
-const READ_BYTES: usize = 64 << 10;
 
 /// Limit for a frame from the replica, in bytes. The frame contains all reads of one of its turns.
 const WORKER_FRAME_BYTES_MAX: usize = 1 << 30;
@@ -55,9 +53,6 @@ const OUTGOING_BYTES_MAX: usize = 8 << 20;
 /// The replica measures how long the first call without an answer takes, and blames that call if
 /// the worker dies. So the worker must send earlier answers before a long call.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
-
-/// Limit for the status of a snapshot process, in bytes. It is one sentence at most.
-const STATUS_BYTES_MAX: usize = 64 << 10;
 
 /// See [`Worker::guard_clients`]. The sockets of a client are hidden from Python's audit hooks.
 static CLIENT_GUARD: OnceLock<Py<PyAny>> = OnceLock::new();
@@ -101,35 +96,30 @@ impl Worker {
     fn serve(&self, host: Bound<'_, PyAny>) -> PyResult<()> {
         let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let socket = socket.ok_or_else(|| PyRuntimeError::new_err("this worker serves already"))?;
-        let (incoming, outgoing) = (BytesMut::new(), BytesMut::new());
-        let (pipes, snapshots) = (VecDeque::new(), vec![]);
         Service {
-            host,
+            host: Host::new(host),
+            records: None,
+            has_store: false,
             socket,
-            unnamed_class: None,
-            passes_commands: false,
-            version: Version::V1,
-            incoming,
-            pipes,
-            outgoing,
+            incoming: BytesMut::new(),
+            pipes: VecDeque::new(),
+            outgoing: BytesMut::new(),
             last_flush: Instant::now(),
             done: vec![],
             done_bytes: 0,
-            snapshots,
+            snapshots: vec![],
         }
         .run()
     }
 }
 
 struct Service<'py> {
-    host: Bound<'py, PyAny>,
+    host: Host<'py>,
+    /// `None` before the classes are loaded.
+    records: Option<Bound<'py, Records>>,
+    /// Whether the host keeps its objects in these records.
+    has_store: bool,
     socket: UnixStream,
-    /// The default class, as long as the keys of the objects leave it out, as in version 1.
-    unnamed_class: Option<String>,
-    /// Whether any method receives its `Command`, and so can make its caller wait.
-    passes_commands: bool,
-    /// The cluster version of the current request. Results that a release has changed depend on it.
-    version: Version,
     incoming: BytesMut,
     /// Pipes from the replica, each for the state of the next message that reads or writes one.
     pipes: VecDeque<OwnedFd>,
@@ -143,20 +133,10 @@ struct Service<'py> {
     snapshots: Vec<Snapshot>,
 }
 
-/// A snapshot that a forked process is writing.
-struct Snapshot {
-    id: SnapshotId,
-    process: i32,
-    /// The pipe through which the process reports its status.
-    pipe: PipeReader,
-    status: Vec<u8>,
-    /// Whether the process has closed the pipe.
-    is_closed: bool,
-}
-
 impl<'py> Service<'py> {
     fn run(mut self) -> PyResult<()> {
-        let py = self.host.py();
+        let py = self.host.object.py();
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             self.last_flush = Instant::now();
             // Execute the requests that have arrived.
@@ -172,10 +152,10 @@ impl<'py> Service<'py> {
             let more = py.detach(|| {
                 socket.write_all(outgoing)?;
                 outgoing.clear();
-                receive(socket, incoming, pipes, snapshots)
+                receive(socket, incoming, pipes, snapshots, &mut buffer)
             });
             match more {
-                Ok(true) => self.finish_snapshots()?,
+                Ok(true) => self.finish_snapshots(|snapshot| snapshot.is_closed)?,
                 Ok(false) => return Ok(()),
                 Err(error) if is_gone(&error) => return Ok(()),
                 Err(error) => return Err(error.into()),
@@ -188,60 +168,70 @@ impl<'py> Service<'py> {
     }
 
     fn serve(&mut self, message: ToWorker) -> PyResult<()> {
-        let py = self.host.py();
         let answer = match message {
-            ToWorker::Load { classes, sources, default_class } => {
-                match self.load(&classes, sources, &default_class) {
-                    Ok(answer) => answer,
-                    Err(error) => FromWorker::NotLoaded(message_of(py, &error)),
-                }
+            ToWorker::Load { classes, sources, default_class, cache } => {
+                let py = self.host.object.py();
+                self.records = Some(Bound::new(py, Records::new(self.pipe()?.into(), cache))?);
+                let loaded = self.load(&classes, sources, &default_class);
+                loaded.unwrap_or_else(|error| FromWorker::NotLoaded(message_of(py, &error)))
             }
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
-                self.set_version(version)?;
+                self.begin(version, &calls)?;
                 let skips_first =
                     calls.first().is_some_and(|call| call.step == HostedStep::Skipped);
-                self.host.call_method1("begin", (index, time_ms, clock_ms, skips_first))?;
-                self.apply_all(calls)?;
-                self.last_part()?
+                let begin = intern!(self.host.object.py(), "begin");
+                self.host.object.call_method1(begin, (index, time_ms, clock_ms, skips_first))?;
+                return self.apply_all(&calls);
             }
             ToWorker::Read { time_ms, version, calls } => {
-                self.set_version(version)?;
-                self.host.call_method1("begin_read", (time_ms,))?;
-                for call in calls {
+                self.begin(version, &calls)?;
+                self.host.object.call_method1("begin_read", (time_ms,))?;
+                for HostedCall { number, step } in &calls {
                     self.flush_if_due()?;
-                    let read = self.read(&call)?;
-                    self.add(read)?;
+                    self.add(StepProgress::Ended(*number, self.host.read(step)?))?;
                 }
                 self.last_part()?
             }
-            ToWorker::Snapshot(id) => {
-                return self.save(id, &self.host.getattr("snapshot")?);
-            }
-            ToWorker::Export(id, changes) => {
-                self.set_version(self.version.max(Version::V2))?;
-                let export =
-                    self.host.call_method1("exporter", (changes.renamed, changes.removed))?;
-                return self.save(id, &export);
+            ToWorker::Snapshot(id) => return self.save(id, "snapshot"),
+            ToWorker::Export(id) => {
+                self.host.set_version(Version::V2)?;
+                return self.save(id, "export");
             }
             ToWorker::Checkpoint(id, version) => {
-                self.set_version(version)?;
-                let pipe = self.pipe()?;
-                match start_snapshot(id, &pipe, &self.host.getattr("normalize")?) {
-                    Ok(snapshot) => {
-                        self.snapshots.push(snapshot);
-                        FromWorker::Checkpointed(id, Ok(()))
-                    }
-                    Err(error) => {
-                        let why = message_of(py, &error);
-                        let failed = FromWorker::Checkpointed(id, Err(why.as_str().into()));
-                        write_frame(&failed, &mut self.outgoing);
-                        FromWorker::Snapshot(id, Err(why.into()))
-                    }
-                }
+                self.host.set_version(version)?;
+                let result = self
+                    .start(id, |host, to, status| host.call_method1("normalize", (to, status)))?;
+                write_frame(
+                    &FromWorker::Checkpointed(id, result.clone().map_err(Into::into)),
+                    &mut self.outgoing,
+                );
+                self.report_failure(id, result);
+                return Ok(());
             }
             ToWorker::Restore => self.restore(None)?,
             ToWorker::Migrate { id, time_ms, clock_ms, version } => {
-                self.set_version(version)?;
+                self.host.set_version(version)?;
+                self.restore(Some((id.0, time_ms, clock_ms)))?
+            }
+            ToWorker::Open => {
+                self.finish_snapshots(|snapshot| snapshot.has_changes)?;
+                self.use_store(false)?;
+                FromWorker::Restored(Ok(()))
+            }
+            ToWorker::SaveChanges(number) => return self.save_changes(number),
+            ToWorker::Stored(number) => {
+                self.records()?.borrow_mut().overlay.stored(number);
+                return Ok(());
+            }
+            ToWorker::ExportPage(id, ExportPage { class, names, renamed }) => {
+                self.use_store(true)?;
+                let result = self.start(id, |host, to, status| {
+                    host.call_method1("export_page", (class, names, renamed, to, status))
+                })?;
+                self.report_failure(id, result);
+                return Ok(());
+            }
+            ToWorker::MigratePage { id, time_ms, clock_ms } => {
                 self.restore(Some((id.0, time_ms, clock_ms)))?
             }
         };
@@ -249,22 +239,28 @@ impl<'py> Service<'py> {
         Ok(())
     }
 
-    fn set_version(&mut self, version: Version) -> PyResult<()> {
-        if std::mem::replace(&mut self.version, version) != version {
-            self.host.call_method1("set_version", (version.0,))?;
-            self.keys_changed()?;
+    fn records(&self) -> PyResult<&Bound<'py, Records>> {
+        self.records.as_ref().ok_or_else(|| PyValueError::new_err("no classes are loaded"))
+    }
+
+    /// Makes the host keep its objects in the store: those that it has, or those that are there.
+    fn use_store(&mut self, keeps_objects: bool) -> PyResult<()> {
+        if !std::mem::replace(&mut self.has_store, true) || !keeps_objects {
+            self.host.set_version(Version::V2)?;
+            let arguments = (self.records()?, keeps_objects);
+            self.host.object = self.host.object.call_method1("with_store", arguments)?;
+            self.host.refresh()?;
         }
         Ok(())
     }
 
-    fn keys_changed(&mut self) -> PyResult<()> {
-        self.unnamed_class = self.host.getattr("unnamed_class")?.extract()?;
-        Ok(())
-    }
-
-    /// Returns the key under which the host has an object.
-    fn key<'a>(&self, ObjectName { class, name }: &'a ObjectName) -> (&'a str, &'a str) {
-        (if self.unnamed_class.as_ref() == Some(class) { "" } else { class }, name)
+    /// Prepares the host for these steps or reads.
+    fn begin(&mut self, version: Version, calls: &[HostedCall]) -> PyResult<()> {
+        if version >= Version::V2 {
+            self.use_store(true)?;
+            self.host.fetch(calls)?;
+        }
+        self.host.set_version(version)
     }
 
     fn load(
@@ -276,9 +272,8 @@ impl<'py> Service<'py> {
         let sources: Option<BTreeMap<_, _>> = sources
             .as_ref()
             .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
-        let loaded = self.host.call_method1("load", (classes, sources, default_class))?;
-        self.keys_changed()?;
-        self.passes_commands = self.host.getattr("passes_commands")?.is_truthy()?;
+        let loaded = self.host.object.call_method1("load", (classes, sources, default_class))?;
+        self.host.refresh()?;
         let (interfaces, code, sources): (Vec<InterfaceTuple>, _, BTreeMap<String, Vec<u8>>) =
             loaded.extract()?;
         let fingerprint = Fingerprint::new(code)
@@ -295,11 +290,13 @@ impl<'py> Service<'py> {
     fn restore(&mut self, migration: Option<(u64, u64, u64)>) -> PyResult<FromWorker> {
         let pipe = self.pipe()?;
         let restored = match migration {
-            Some(migration) => self.host.call_method1("migrate", (pipe.as_raw_fd(), migration)),
-            None => self.host.call_method1("restore", (pipe.as_raw_fd(),)),
+            Some(migration) => {
+                self.host.object.call_method1("migrate", (pipe.as_raw_fd(), migration))
+            }
+            None => self.host.object.call_method1("restore", (pipe.as_raw_fd(),)),
         };
-        self.keys_changed()?;
-        let py = self.host.py();
+        self.host.refresh()?;
+        let py = self.host.object.py();
         Ok(FromWorker::Restored(restored.map(drop).map_err(|error| message_of(py, &error).into())))
     }
 
@@ -309,15 +306,17 @@ impl<'py> Service<'py> {
         pipe.ok_or_else(|| PyValueError::new_err("a message lacks its pipe"))
     }
 
-    fn apply_all(&mut self, calls: Vec<HostedCall>) -> PyResult<()> {
+    fn apply_all(&mut self, calls: &[HostedCall]) -> PyResult<()> {
+        let mut progress = Vec::new();
         for call in calls {
             self.flush_if_due()?;
-            // Before the first call, these are calls that a timer has woken.
-            self.add_woken(call.number)?;
-            self.begin_step(&call.step)?;
-            let ended = self.apply(call)?;
-            self.add_woken(ended.number())?;
-            self.add(ended)?;
+            self.host.apply(call, &mut progress)?;
+            progress.drain(..).try_for_each(|done| self.add(done))?;
+        }
+        write_frame(&self.last_part()?, &mut self.outgoing);
+        let take_due = intern!(self.host.object.py(), "take_checkpoint_due");
+        if self.has_store && self.host.object.call_method0(take_due)?.is_truthy()? {
+            write_frame(&FromWorker::CheckpointDue, &mut self.outgoing);
         }
         Ok(())
     }
@@ -350,7 +349,7 @@ impl<'py> Service<'py> {
 
     fn write(&mut self) -> PyResult<()> {
         let Self { host, socket, outgoing, .. } = self;
-        host.py().detach(|| socket.write_all(outgoing))?;
+        host.object.py().detach(|| socket.write_all(outgoing))?;
         outgoing.clear();
         self.last_flush = Instant::now();
         Ok(())
@@ -364,246 +363,75 @@ impl<'py> Service<'py> {
 
     /// Ends a request. Returns its remaining results.
     fn last_part(&mut self) -> PyResult<FromWorker> {
-        self.host.call_method0("end")?;
+        self.host.object.call_method0(intern!(self.host.object.py(), "end"))?;
         self.part()
     }
 
     /// Returns the results since the last part. Each part contains the time of the next timer.
     fn part(&mut self) -> PyResult<FromWorker> {
         self.done_bytes = 0;
-        let wake_at = self.host.call_method0("wake_at")?.extract()?;
+        let wake_at =
+            self.host.object.call_method0(intern!(self.host.object.py(), "wake_at"))?.extract()?;
         Ok(FromWorker::Done { done: std::mem::take(&mut self.done), wake_at })
     }
 
-    /// Begins a step. Its random numbers and its `Command` depend on these values only.
-    fn begin_step(&self, step: &HostedStep) -> PyResult<()> {
-        let (CallId { session, sequence }, name) = step.label();
-        let thread = step.call().map_or(0, |call| call.thread);
-        let key = step.call().map(|call| self.key(&call.object));
-        self.host.call_method1("begin_step", ((session.0, sequence, thread, name, key),)).map(drop)
-    }
-
-    fn apply(&mut self, HostedCall { number, step }: HostedCall) -> PyResult<StepProgress> {
-        let done = match &step {
-            HostedStep::Call(call) => return self.apply_call(number, "methods_of", call),
-            HostedStep::Create(call) => return self.apply_call(number, "create", call),
-            HostedStep::Remove(object) => {
-                self.host.call_method1("remove", self.key(object)).map(drop)
-            }
-            HostedStep::RemoveClass(class) => self.remove_class(number, class),
-            HostedStep::EndSession(session) => {
-                self.host.call_method1("end_session", (session.0,)).map(drop)
-            }
-            HostedStep::Cancel(call) => self.cancel(number, *call),
-            HostedStep::Wake | HostedStep::Skipped => Ok(()),
-        };
-        if let Err(error) = done {
-            // A hook that fails must not affect other objects. Use `display` and not `print`, which
-            // would end the process for a `SystemExit`.
-            error.display(self.host.py());
-        }
-        Ok(StepProgress::Ended(number, Outcome::Returned(Bytes::from_static(&[0xf6]))))
-    }
-
-    fn remove_class(&mut self, number: u64, class: &str) -> PyResult<()> {
-        self.host.call_method1("remove_class", (class,))?;
-        // The remaining classes may have no method that parks calls.
-        self.add_ended(number)
-    }
-
-    fn cancel(&mut self, number: u64, call: CallId) -> PyResult<()> {
-        if self.host.call_method1("cancel", (call.session.0, call.sequence))?.is_truthy()? {
-            self.add(StepProgress::Woken(number, call, Outcome::Refused(Refusal::Cancelled)))?;
-        }
+    /// Makes that method of the host write the state to the pipe of the current message.
+    fn save(&mut self, id: SnapshotId, method: &str) -> PyResult<()> {
+        let result = self.start(id, |host, to, status| host.call_method1(method, (to, status)))?;
+        self.report_failure(id, result);
         Ok(())
     }
 
-    /// Runs a call. `host_method` returns the methods of its object. They are looked up each time,
-    /// because a call may replace the object.
-    fn apply_call(
-        &self,
-        number: u64,
-        host_method: &str,
-        call: &MethodCall,
-    ) -> PyResult<StepProgress> {
-        let outcome = match self.host.call_method1(host_method, self.key(&call.object)) {
-            Ok(methods) => match methods.cast_into::<PyDict>()?.get_item(&call.method)? {
-                Some(method) => self.run_call(&method, &call.arguments)?,
-                None => Execution::Ended(no_method(call)),
-            },
-            // The constructor failed.
-            Err(error) => Execution::Ended(self.raise(&error)),
-        };
-        Ok(match outcome {
-            Execution::Ended(outcome) => StepProgress::Ended(number, outcome),
-            Execution::Parked => StepProgress::Parked(number),
-        })
+    /// Starts to write a state to the pipe of the current message. The inner error is the reason why
+    /// that has failed.
+    fn start(
+        &mut self,
+        id: SnapshotId,
+        write: impl FnOnce(&Bound<'py, PyAny>, i32, i32) -> PyResult<Bound<'py, PyAny>>,
+    ) -> PyResult<Result<(), String>> {
+        let (pipe, host) = (self.pipe()?, &self.host.object);
+        let started = Snapshot::start(id, &pipe, |to, status| write(host, to, status));
+        let started = started.map_err(|error| message_of(host.py(), &error));
+        Ok(started.map(|snapshot| self.snapshots.push(snapshot)))
     }
 
-    fn read(&self, HostedCall { number, step }: &HostedCall) -> PyResult<StepProgress> {
-        let Some(call) = step.call() else {
-            // The read has crashed earlier workers, and is skipped.
-            return Ok(StepProgress::Ended(*number, Outcome::Refused(Refusal::ObjectCrashed)));
-        };
-        let (class, name) = self.key(&call.object);
-        let outcome = match self.host.call_method1("method_for_read", (class, name, &call.method)) {
-            Ok(method) if method.is_none() => no_method(call),
-            Ok(method) => {
-                self.execute(&method, &call.arguments).unwrap_or_else(|error| self.raise(&error))
+    fn report_failure(&mut self, id: SnapshotId, result: Result<(), String>) {
+        if let Err(reason) = result {
+            write_frame(&FromWorker::Snapshot(id, Err(reason.into())), &mut self.outgoing);
+        }
+    }
+
+    fn save_changes(&mut self, number: u64) -> PyResult<()> {
+        // The calls before must not wait for this.
+        self.write()?;
+        // Which objects this checkpoint loads again depends on how the last one has ended.
+        self.finish_snapshots(|snapshot| snapshot.has_changes)?;
+        self.use_store(true)?;
+        let (id, pipe) = (SnapshotId::Core(number), self.pipe()?);
+        let mut snapshot = Snapshot::start(id, &pipe, |to, status| {
+            self.host.object.call_method1("save_changes", (number, to, status))
+        })?;
+        snapshot.has_changes = true;
+        self.snapshots.push(snapshot);
+        write_frame(&FromWorker::Checkpointed(id, Ok(())), &mut self.outgoing);
+        self.finish_snapshots(Snapshot::is_written)
+    }
+
+    /// Waits for the end of these snapshots, and reports them.
+    fn finish_snapshots(&mut self, is_wanted: impl Fn(&Snapshot) -> bool) -> PyResult<()> {
+        for snapshot in self.snapshots.extract_if(.., |snapshot| is_wanted(snapshot)) {
+            let (id, has_changes) = (snapshot.id, snapshot.has_changes);
+            let written = snapshot.finish(&self.host.object)?;
+            if has_changes {
+                let has_sets = written.as_ref().is_ok_and(|written| written.has_sets);
+                self.host
+                    .object
+                    .call_method1("saved", (written.is_ok() && !has_sets, !has_sets))?;
             }
-            Err(error) => self.raise(&error),
-        };
-        Ok(StepProgress::Ended(*number, outcome))
-    }
-
-    /// Executes a call. It may be parked, or wake parked calls.
-    fn run_call(&self, method: &Bound<'py, PyAny>, arguments: &[u8]) -> PyResult<Execution> {
-        let py = self.host.py();
-        let error = match self.execute(method, arguments) {
-            Ok(outcome) => return Ok(Execution::Ended(outcome)),
-            Err(error) => error,
-        };
-        let blocking_outcome = match self.host.call_method1("blocking_outcome", (error.value(py),))
-        {
-            Ok(blocking_outcome) => blocking_outcome,
-            // The `UnblockingReturn` is malformed.
-            Err(error) => return Ok(Execution::Ended(self.raise(&error))),
-        };
-        Ok(match blocking_outcome.extract::<Option<(bool, Bound<'_, PyAny>)>>()? {
-            None => Execution::Ended(self.raise(&error)),
-            Some((true, _)) => Execution::Parked,
-            Some((false, value)) => {
-                Execution::Ended(self.returned(&value).unwrap_or_else(|error| self.raise(&error)))
-            }
-        })
-    }
-
-    /// Executes a method. All exceptions are returned, including `SystemExit`.
-    fn execute(&self, method: &Bound<'py, PyAny>, arguments: &[u8]) -> PyResult<Outcome> {
-        let (positional, keyword) = match Arguments::decode(arguments) {
-            Ok(arguments) => arguments_to_python(method.py(), &arguments)?,
-            Err(error) => return Ok(Outcome::Refused(Refusal::Malformed(error.to_string()))),
-        };
-        self.returned(&method.call(positional, keyword.as_ref())?)
-    }
-
-    fn returned(&self, result: &Bound<'py, PyAny>) -> PyResult<Outcome> {
-        encode_result(result, self.version).map(Outcome::Returned)
-    }
-
-    fn raise(&self, error: &PyErr) -> Outcome {
-        Outcome::Raised(encode_raised(self.host.py(), error, self.version))
-    }
-
-    /// Adds the calls that the call with this number has woken.
-    fn add_woken(&mut self, number: u64) -> PyResult<()> {
-        if self.passes_commands { self.add_ended(number) } else { Ok(()) }
-    }
-
-    fn add_ended(&mut self, number: u64) -> PyResult<()> {
-        let ended = self.host.call_method0("take_ended")?;
-        for (session, sequence, value) in ended.extract::<Vec<(u64, u64, Bound<'_, PyAny>)>>()? {
-            let outcome = if value.is_instance_of::<PyBaseException>() {
-                self.raise(&PyErr::from_value(value))
-            } else {
-                self.returned(&value).unwrap_or_else(|error| self.raise(&error))
-            };
-            let call = CallId { session: SessionId(session), sequence };
-            self.add(StepProgress::Woken(number, call, outcome))?;
+            write_frame(&FromWorker::Snapshot(id, written.map_err(Into::into)), &mut self.outgoing);
         }
         Ok(())
     }
-
-    /// Makes `write` write the state to the pipe of the current message.
-    fn save(&mut self, id: SnapshotId, write: &Bound<'py, PyAny>) -> PyResult<()> {
-        match start_snapshot(id, &self.pipe()?, write) {
-            Ok(snapshot) => self.snapshots.push(snapshot),
-            Err(error) => {
-                let reason = message_of(write.py(), &error).into();
-                write_frame(&FromWorker::Snapshot(id, Err(reason)), &mut self.outgoing);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reports the snapshots whose process has closed its pipe.
-    fn finish_snapshots(&mut self) -> PyResult<()> {
-        for snapshot in self.snapshots.extract_if(.., |snapshot| snapshot.is_closed) {
-            drop(snapshot.pipe);
-            let whole = self.host.call_method1("reap", (snapshot.process,))?.extract::<bool>()?;
-            let written = match snapshot.status.split_first() {
-                Some((0, [has_sets, bytes @ ..])) if whole => Ok(written(bytes, *has_sets != 0)),
-                Some((1, why)) if whole => Err(String::from_utf8_lossy(why).into()),
-                _ => Err("the process that wrote the state died".into()),
-            };
-            write_frame(&FromWorker::Snapshot(snapshot.id, written), &mut self.outgoing);
-        }
-        Ok(())
-    }
-}
-
-/// Calls `write`, which starts a process that writes the state to a pipe.
-fn start_snapshot(id: SnapshotId, to: &OwnedFd, write: &Bound<'_, PyAny>) -> PyResult<Snapshot> {
-    let (pipe, writer) = io::pipe()?;
-    let process = write.call1((to.as_raw_fd(), writer.as_raw_fd()))?.extract()?;
-    Ok(Snapshot { id, process, pipe, status: vec![], is_closed: false })
-}
-
-fn written(bytes: &[u8], has_sets: bool) -> Written {
-    Written { bytes: bytes.try_into().map_or(u64::MAX, u64::from_le_bytes), has_sets }
-}
-
-fn no_method(MethodCall { object, method, .. }: &MethodCall) -> Outcome {
-    Outcome::Refused(Refusal::NoSuchMethod { class: object.class.clone(), method: method.clone() })
-}
-
-/// The result of executing a call.
-enum Execution {
-    Ended(Outcome),
-    Parked,
-}
-
-/// Waits for data from the replica or a snapshot process, and reads it. Returns false once the
-/// replica has closed the connection.
-fn receive(
-    socket: &UnixStream,
-    incoming: &mut BytesMut,
-    pipes: &mut VecDeque<OwnedFd>,
-    snapshots: &mut [Snapshot],
-) -> io::Result<bool> {
-    let mut ready = vec![PollFd::new(socket, PollFlags::IN)];
-    ready.extend(snapshots.iter().map(|snapshot| PollFd::new(&snapshot.pipe, PollFlags::IN)));
-    poll(&mut ready, None)?;
-    let ready: Vec<bool> = ready.iter().map(|each| !each.revents().is_empty()).collect();
-    let (socket_ready, snapshots_ready) = ready.split_first().expect("the socket is the first");
-    let mut buffer = [0; READ_BYTES];
-    for (snapshot, _) in snapshots.iter_mut().zip(snapshots_ready).filter(|(_, ready)| **ready) {
-        let count = snapshot.pipe.read(&mut buffer)?;
-        snapshot.status.extend_from_slice(buffer.get(..count).unwrap_or_default());
-        snapshot.is_closed = count == 0 || snapshot.status.len() > STATUS_BYTES_MAX;
-    }
-    if !socket_ready {
-        return Ok(true);
-    }
-    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let into = &mut [IoSliceMut::new(&mut buffer)];
-    // The kernel never combines the data of two messages with descriptors in one read.
-    let count = recvmsg(socket, into, &mut ancillary, RecvFlags::empty())?.bytes;
-    for message in ancillary.drain() {
-        if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-            for pipe in descriptors {
-                fcntl_setfd(&pipe, FdFlags::CLOEXEC)?;
-                pipes.push_back(pipe);
-            }
-        }
-    }
-    incoming.extend_from_slice(buffer.get(..count).unwrap_or_default());
-    Ok(count > 0)
-}
-
-fn is_gone(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 /// The message of an exception.

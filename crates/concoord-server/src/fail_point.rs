@@ -39,12 +39,15 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
         Action::Answer(..) => "driver::answer",
         Action::Persist(_) => "driver::persist",
         Action::Save(_) => "driver::save",
+        Action::Store(_) => "driver::store",
         Action::Send(..) => "driver::send",
         Action::Contacts(_) => "driver::contacts",
         Action::View(_) => "driver::view",
         Action::Worker(WorkerAction::Apply { .. }) => "worker::apply",
-        Action::Worker(WorkerAction::Snapshot(_)) => "worker::snapshot",
-        Action::Worker(WorkerAction::Restore(_)) => "worker::restore",
+        Action::Worker(WorkerAction::Snapshot(_) | WorkerAction::SaveChanges(_)) => {
+            "worker::snapshot"
+        }
+        Action::Worker(WorkerAction::Restore(_) | WorkerAction::Open(_)) => "worker::restore",
         _ => "driver::act",
     }
 }
@@ -54,7 +57,7 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
 pub(crate) const fn before_worker_event(event: &Event) -> &'static str {
     match event {
         Event::Done(..) => "worker::done",
-        Event::Snapshot(..) => "worker::frozen",
+        Event::Snapshot(..) | Event::Changes(..) => "worker::frozen",
         Event::Restored(_) => "worker::restored",
         _ => "worker::failed",
     }

@@ -2,6 +2,8 @@
 
 pub(crate) mod journal;
 pub mod local_code;
+mod migration;
 pub mod python_process;
+pub(crate) mod record_service;
 pub(crate) mod worker;
 pub(crate) mod worker_switch;

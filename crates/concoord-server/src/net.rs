@@ -7,4 +7,5 @@ pub(crate) mod endpoint;
 pub(crate) mod listener;
 pub mod own_address;
 pub(crate) mod peers;
+mod snapshot_bytes;
 pub(crate) mod snapshot_transfer;

@@ -13,6 +13,8 @@
 //! - The *segment allocator* creates the next segment before it is needed, and deletes old ones.
 //! - The *snapshot writer* writes snapshots, and deletes old ones.
 //!
+//! Checkpoints go to the store, which has [a thread](store_thread) of its own.
+//!
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 
 mod backup_file;
@@ -25,6 +27,7 @@ mod recovery;
 mod segment_allocator;
 mod snapshot_writer;
 mod storage_error;
+mod store_thread;
 #[cfg(test)]
 mod tests;
 
@@ -39,9 +42,10 @@ use std::time::Duration;
 use concoord_core::format::durable::{Persist, Recovered, Snapshot};
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
+use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-pub use self::backup_file::{BackupFile, BackupFileError};
+pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
 pub(crate) use self::data_folder::was_rebuilt;
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
 pub use self::data_folder::{FolderOwner, is_unlocked};
@@ -53,6 +57,7 @@ use self::recovery::FolderState;
 use self::segment_allocator::SegmentAllocator;
 use self::snapshot_writer::SnapshotWriter;
 pub use self::storage_error::StorageError;
+pub(crate) use self::store_thread::{SharedStore, StoreThread};
 
 /// How long a stopping replica waits for pending disk operations.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,6 +75,7 @@ pub fn stored_class(folder: &Path) -> Option<String> {
 #[derive(Debug)]
 pub struct Storage {
     identity: Identity,
+    store: Store,
     threads: Option<Threads>,
     events: UnboundedReceiver<StorageEvent>,
     /// The threads use it, too. It is unlocked when all of them have ended.
@@ -99,10 +105,16 @@ impl Storage {
         let folder = Arc::new(DataFolder::open(folder)?);
         let mut identity = folder.identify(&owner)?;
         folder.resume_discard(identity.used)?;
-        let mut state = recovery::recover(&folder, &identity)?;
-        if state.recovered.is_some() {
+        let mut found = None;
+        if identity.used {
+            let store = recovery::open_store(&folder, &identity)?;
+            let state = recovery::recover(&folder, &identity, &store)?;
+            found = state.recovered.is_some().then_some((store, state));
+        }
+        let (store, mut state) = if let Some(found) = found {
             // The replica has state of its own, which replaces that of a discarded one.
             delete_discarded(folder.path()).map_err(|error| folder.failed(error))?;
+            found
         } else {
             if identity.used {
                 // The replica may have voted, but has no snapshot. Its log is deleted below, with
@@ -110,11 +122,11 @@ impl Storage {
                 identity = folder.create_identity(&owner, &identity.rejoin)?;
             }
             recovery::clear(&folder)?;
-            state = FolderState::new(&identity);
-        }
+            (recovery::open_store(&folder, &identity)?, FolderState::new(&identity))
+        };
         let recovered = state.recovered.take();
-        let (threads, events) = Threads::start(&folder, &identity, state)?;
-        Ok((Self { identity, threads: Some(threads), events, folder }, recovered))
+        let (threads, events) = Threads::start(&folder, &identity, &store, state)?;
+        Ok((Self { identity, store, threads: Some(threads), events, folder }, recovered))
     }
 
     /// Returns the id of the replica. It stays the same after a restart.
@@ -141,6 +153,20 @@ impl Storage {
             // The threads have ended after they sent the reason.
             None => std::future::pending().await,
         }
+    }
+
+    /// Returns the store in the folder.
+    #[must_use]
+    pub const fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns a function to call with the index of each checkpoint in that store. The log entries and
+    /// snapshots that it replaces are then deleted.
+    pub fn truncator(&self) -> impl Fn(u64) + Send + use<> {
+        let log_writer = self.threads.as_ref().map(|threads| threads.log_writer.clone());
+        // If the thread has ended, it has sent the reason as an event.
+        move |index| drop(log_writer.as_ref().map(|to| to.send(ToLogWriter::Checkpointed(index))))
     }
 
     /// The path of the folder.
@@ -177,7 +203,8 @@ impl Storage {
         self.folder.finish_discard()?;
         recovery::clear(&self.folder)?;
         let state = FolderState::new(&self.identity);
-        let (threads, events) = Threads::start(&self.folder, &self.identity, state)?;
+        self.store = recovery::open_store(&self.folder, &self.identity)?;
+        let (threads, events) = Threads::start(&self.folder, &self.identity, &self.store, state)?;
         self.threads = Some(threads);
         self.events = events;
         Ok(())
@@ -207,6 +234,7 @@ impl Threads {
     fn start(
         folder: &Arc<DataFolder>,
         identity: &Identity,
+        store: &Store,
         state: FolderState,
     ) -> Result<(Self, UnboundedReceiver<StorageEvent>), StorageError> {
         let stopping = Arc::new(AtomicBool::new(false));
@@ -217,6 +245,7 @@ impl Threads {
         let (segments_tx, segments_rx) = channel();
         let snapshot_writer = SnapshotWriter::new(
             Arc::clone(folder),
+            store.clone(),
             &identity.owner,
             log_tx.clone(),
             events_tx.clone(),

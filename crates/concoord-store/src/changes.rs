@@ -82,6 +82,18 @@ impl NamedChanges {
         }
     }
 
+    /// Encodes the changes for another process.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("encoding into memory can't fail")
+    }
+
+    /// Decodes the result of [`NamedChanges::encode`]; `None` for other bytes.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+
     /// Returns the approximate memory of each changed record.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
         self.0.values().flat_map(Changes::iter).map(|(key, record)| {

@@ -55,6 +55,19 @@ impl<S: Source> Overlay<S> {
         self.handed_over.push_back((checkpoint, std::mem::take(&mut self.current)));
     }
 
+    /// The last changes that were handed over have not arrived.
+    pub fn take_back(&mut self) {
+        if let Some((_, earlier)) = self.handed_over.pop_back() {
+            let later = std::mem::replace(&mut self.current, earlier);
+            self.current.merge(later);
+        }
+    }
+
+    /// Returns the store, without the changes.
+    pub const fn source(&mut self) -> &mut S {
+        &mut self.source
+    }
+
     /// The store has all checkpoints up to that one.
     pub fn stored(&mut self, checkpoint: u64) {
         self.handed_over.retain(|(number, _)| *number > checkpoint);

@@ -29,7 +29,13 @@ pub struct Request {
 #[derive(Serialize, Deserialize)]
 enum Query {
     Get(Vec<Bytes>),
-    Keys { prefix: Bytes, start: Bytes, count: usize },
+    /// The reader can't use a record, for this reason.
+    Fail(String),
+    Keys {
+        prefix: Bytes,
+        start: Bytes,
+        count: usize,
+    },
 }
 
 impl Request {
@@ -47,6 +53,7 @@ impl Request {
     /// If the store can't be read.
     pub fn answer(&self, reader: &Reader, table: &Table) -> Result<Vec<u8>, StoreError> {
         match &self.query {
+            Query::Fail(reason) => Err(StoreError::Failed(reason.clone())),
             Query::Keys { prefix, start, count } => {
                 Ok(encode(&reader.keys(table, prefix, start, *count)?))
             }
@@ -73,6 +80,11 @@ impl<S: Read + Write> Remote<S> {
     /// Takes the socket.
     pub fn new(socket: S) -> Self {
         Self(BufReader::new(socket))
+    }
+
+    /// Reports that a record can't be used. Returns only when the other end has gone.
+    pub fn fail(&mut self, reason: String) {
+        drop(self.ask::<()>("", Query::Fail(reason)));
     }
 
     fn ask<T: DeserializeOwned>(&mut self, table: &str, query: Query) -> io::Result<T> {

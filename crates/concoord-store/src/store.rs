@@ -41,6 +41,7 @@ struct Writer {
     tables: BTreeMap<TableId, Weak<TableState>>,
     last_id: u64,
     scan: Option<Scan>,
+    is_closed: bool,
 }
 
 /// The head as it is stored.
@@ -149,7 +150,7 @@ impl Store {
         Ok(View { reader: Arc::new(self.reader()?), tables, summaries })
     }
 
-    /// Writes a checkpoint. Returns the summaries of the new state.
+    /// Writes a checkpoint, unless the head is a later one. Returns the summaries of what it wrote.
     pub fn commit(&self, checkpoint: &Checkpoint) -> Result<Summaries, StoreError> {
         self.write(&checkpoint.tables, &checkpoint.changes, Some(checkpoint))
     }
@@ -166,6 +167,13 @@ impl Store {
         checkpoint: Option<&Checkpoint>,
     ) -> Result<Summaries, StoreError> {
         let mut writer = lock(&self.0.writer);
+        if writer.is_closed {
+            return Err(closed());
+        }
+        // A snapshot has overtaken this checkpoint.
+        if writer.head.as_ref().zip(checkpoint).is_some_and(|(head, new)| new.index < head.index) {
+            return Ok(Summaries::default());
+        }
         let mut scan = writer.scan.clone();
         let mut transaction = self.0.backend.begin()?;
         let (mut stored, mut cleared) = (BTreeMap::new(), Vec::new());
@@ -178,7 +186,7 @@ impl Store {
             };
             if let Some(changes) = changes.0.get(name) {
                 for prefix in &changes.cleared {
-                    let is_followed = lock(&table.0.written).is_some();
+                    let is_followed = lock(&table.0.follower).strong_count() > 0;
                     to.clear(&self.reader()?, prefix, |keys| {
                         cleared.extend(is_followed.then_some((table, keys)));
                     })?;
@@ -197,17 +205,12 @@ impl Store {
         // Only now does the memory follow.
         writer.scan = scan;
         for (table, keys) in cleared {
-            if let Some(written) = lock(&table.0.written).as_mut() {
-                written.extend(keys);
-            }
+            table.written(keys);
         }
         for ((name, table), (_, summary)) in tables.iter().zip(stored.values()) {
             *lock(&table.0.summary) = *summary;
-            if let Some((written, changes)) =
-                lock(&table.0.written).as_mut().zip(changes.0.get(name))
-            {
-                written.extend(changes.records.keys().cloned());
-            }
+            table
+                .written(changes.0.get(name).into_iter().flat_map(|it| it.records.keys().cloned()));
         }
         if let Some(&Checkpoint { index, term, ref state, .. }) = checkpoint {
             let (state, tables) = (state.clone(), tables.clone());
@@ -219,11 +222,16 @@ impl Store {
         Ok(Summaries(stored.into_iter().map(|(name, (_, summary))| (name, summary)).collect()))
     }
 
+    /// Waits for the write that is in progress, and makes all later ones fail.
+    pub fn close(&self) {
+        lock(&self.0.writer).is_closed = true;
+    }
+
     /// Deletes some records of a table that nobody uses. Returns whether there was such a table.
     pub fn delete_unused(&self) -> Result<bool, StoreError> {
         let mut writer = lock(&self.0.writer);
         let unused = writer.tables.iter().find(|(_, table)| table.strong_count() == 0);
-        let Some((&id, _)) = unused else { return Ok(false) };
+        let Some((&id, _)) = unused.filter(|_| !writer.is_closed) else { return Ok(false) };
         let keys = self.reader()?.keys_by_id(id, &[], &[], DELETED_MAX)?;
         if keys.is_empty() {
             writer.tables.remove(&id);
@@ -263,6 +271,10 @@ impl Store {
         };
         Ok(scan.is_some())
     }
+}
+
+fn closed() -> StoreError {
+    StoreError::Failed("it is closed".into())
 }
 
 impl fmt::Debug for Store {

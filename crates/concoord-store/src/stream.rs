@@ -73,12 +73,6 @@ impl Export {
         self.start.len() as u64 + bytes.sum::<u64>()
     }
 
-    /// Returns the first item of the stream. It identifies the rest.
-    #[must_use]
-    pub fn start(&self) -> &[u8] {
-        &self.start
-    }
-
     /// Returns the next bytes from that offset on; none at the end. An offset may come again.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,21 +22,34 @@ pub struct Table(pub(crate) Arc<TableState>);
 pub(crate) struct TableState {
     pub(crate) id: OnceLock<TableId>,
     pub(crate) summary: Mutex<Summary>,
-    /// The keys that were written since they were last taken; `None` if nobody follows them.
-    pub(crate) written: Mutex<Option<BTreeSet<Bytes>>>,
+    pub(crate) follower: Mutex<Weak<Mutex<BTreeSet<Bytes>>>>,
+}
+
+/// Collects the keys that the store writes or deletes in a table, as long as it exists.
+pub struct Follower(Arc<Mutex<BTreeSet<Bytes>>>);
+
+impl Follower {
+    /// Returns the keys since the last call. Each is collected after its write has become visible.
+    #[must_use]
+    pub fn take(&self) -> BTreeSet<Bytes> {
+        std::mem::take(&mut lock(&self.0))
+    }
 }
 
 impl Table {
-    /// Returns the keys that the store has written or deleted since the last call. The first call
-    /// returns none, and starts to collect them.
+    /// Starts to collect the keys that are written. An earlier follower gets none from now on.
     #[must_use]
-    pub fn take_written(&self) -> BTreeSet<Bytes> {
-        lock(&self.0.written).replace(BTreeSet::new()).unwrap_or_default()
+    pub fn follow(&self) -> Follower {
+        let keys = Arc::default();
+        *lock(&self.0.follower) = Arc::downgrade(&keys);
+        Follower(keys)
     }
 
-    /// Stops to collect the written keys.
-    pub fn ignore_written(&self) {
-        lock(&self.0.written).take();
+    /// Passes keys to the follower, if there is one.
+    pub(crate) fn written(&self, keys: impl IntoIterator<Item = Bytes>) {
+        if let Some(follower) = lock(&self.0.follower).upgrade() {
+            lock(&follower).extend(keys);
+        }
     }
 
     pub(crate) fn id(&self) -> Option<TableId> {

@@ -81,6 +81,8 @@ impl Fake {
                 process::exit(3)
             }
             ToWorker::Load { mut classes, .. } => {
+                // It has no records.
+                pipes.pop_front();
                 let class = classes.remove(0);
                 if class == "fake.Hangs" {
                     thread::sleep(Duration::from_secs(600));
@@ -108,7 +110,7 @@ impl Fake {
                 std::mem::forget(pipes.pop_front());
                 FromWorker::Done { done: Vec::new(), wake_at: None }
             }
-            ToWorker::Snapshot(id) | ToWorker::Export(id, _) | ToWorker::Checkpoint(id, _) => {
+            ToWorker::Snapshot(id) | ToWorker::Export(id) | ToWorker::Checkpoint(id, _) => {
                 // Larger than the pipe's buffer.
                 let mut state = vec![0; 2 << 20];
                 state[..8].copy_from_slice(&self.total.to_le_bytes());
@@ -127,6 +129,11 @@ impl Fake {
                 self.total = u64::from_le_bytes(*total);
                 FromWorker::Restored(Ok(()))
             }
+            ToWorker::Open
+            | ToWorker::SaveChanges(_)
+            | ToWorker::Stored(_)
+            | ToWorker::ExportPage(..)
+            | ToWorker::MigratePage { .. } => unreachable!("this worker has no store"),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Where a backup is written to and read from: a file, a pipe, a device, or `-`.
 
 use std::fs::File;
-use std::io::{self, Cursor, IsTerminal, Read, Seek, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -69,32 +69,29 @@ impl Write for BackupOutput {
     }
 }
 
-/// The input of `snapshot restore` and `show`. They need its end first, which has the signature.
-pub(super) trait BackupInput: Read + Seek {}
-
-impl<T: Read + Seek> BackupInput for T {}
-
-/// Opens the input. Unless it is a regular file, this reads it into memory.
-pub(super) fn open_input(path: &Path) -> io::Result<Box<dyn BackupInput>> {
+/// Opens the input of `snapshot restore` and `show`. They need its end first, which has the signature.
+/// So anything but a regular file is copied to a temporary one.
+pub(super) fn open_input(path: &Path) -> io::Result<File> {
     if path == Path::new("-") {
         return receive(duplicate(io::stdin())?);
     }
     let file = File::open(path)?;
-    if file.metadata()?.is_file() { Ok(Box::new(file)) } else { receive(file) }
+    if file.metadata()?.is_file() { Ok(file) } else { receive(file) }
 }
 
-/// Reads a stream, but no more than the backup that it announces. The caller finds its flaws.
-fn receive(stream: File) -> io::Result<Box<dyn BackupInput>> {
+/// Copies a stream, but no more than the backup that it announces. The caller finds its flaws.
+fn receive(stream: File) -> io::Result<File> {
     let mut stream = refuse_terminal(stream)?.take(snapshot_file::HEADER_BYTES_MAX as u64);
-    let mut bytes = Vec::new();
-    stream.read_to_end(&mut bytes)?;
-    if let Ok(size) = snapshot_file::read_size(&mut bytes.as_slice()) {
+    let (mut start, mut copy) = (Vec::new(), tempfile::tempfile()?);
+    stream.read_to_end(&mut start)?;
+    copy.write_all(&start)?;
+    if let Ok(size) = snapshot_file::read_size(&mut start.as_slice()) {
         // One more byte shows whether the stream is too long.
         let limit = size.saturating_add(Signature::BYTES + 1);
-        stream.set_limit(limit.saturating_sub(bytes.len() as u64));
-        stream.read_to_end(&mut bytes)?;
+        stream.set_limit(limit.saturating_sub(start.len() as u64));
+        io::copy(&mut stream, &mut copy)?;
     }
-    Ok(Box::new(Cursor::new(bytes)))
+    Ok(copy)
 }
 
 fn duplicate(stream: impl AsFd) -> io::Result<File> {

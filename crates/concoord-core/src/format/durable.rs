@@ -12,6 +12,7 @@ use bytes::Bytes;
 use concoord_protocol::code::Code;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId, View};
+use concoord_store::{Checkpoint, Head};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::format::entry::EntryText;
@@ -101,62 +102,103 @@ pub struct Snapshot {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// The state of the state machine: sessions, view, built-in objects and counts.
+    /// The state of the state machine, as far as it is not in `content`.
     pub state: Bytes,
-    /// The state of all hosted objects, as the worker encoded it; empty without a worker. `None` in
-    /// the snapshot of a witness, and in the first snapshot of a new cluster that starts without a
-    /// backup.
-    pub object: Option<Bytes>,
+    /// The rest.
+    pub content: Content,
+}
+
+/// What a snapshot has besides its state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Content {
+    /// Nothing: it is the snapshot of a witness, or the first one of a new cluster.
+    #[default]
+    Nothing,
+    /// All hosted objects, as a worker has encoded them in version 1; empty without a worker.
+    Block(Bytes),
+    /// The tables of the state machine and of the hosted classes.
+    Tables(concoord_store::View),
+}
+
+impl Content {
+    /// Returns the block, if it is one.
+    #[must_use]
+    pub const fn block(&self) -> Option<&Bytes> {
+        if let Self::Block(block) = self { Some(block) } else { None }
+    }
+}
+
+impl From<Option<Bytes>> for Content {
+    fn from(block: Option<Bytes>) -> Self {
+        block.map_or(Self::Nothing, Self::Block)
+    }
+}
+
+impl From<Head> for Snapshot {
+    fn from(Head { index, term, state, view }: Head) -> Self {
+        Self { index, term, state, content: Content::Tables(view) }
+    }
 }
 
 impl Snapshot {
     /// Returns the cluster version, which is the first byte of the state in all versions.
     #[must_use]
     pub fn version(&self) -> Version {
-        self.state.first().copied().map(Version).unwrap_or_default()
+        Self::version_of(&self.state)
     }
 
-    /// Returns a digest of the whole snapshot.
+    /// Returns the same for a state, or for its beginning.
     #[must_use]
-    pub fn digest(&self) -> u64 {
-        let mut digest = Digest::of(self.index, self.term, self.state.len() as u64);
-        digest.state(&self.state);
-        self.object.iter().for_each(|object| digest.object(object));
-        digest.end()
+    pub fn version_of(state: &[u8]) -> Version {
+        state.first().copied().map(Version).unwrap_or_default()
     }
 
-    /// Returns the size of the state and the hosted objects in bytes.
+    /// Returns the bytes that it takes in memory.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.state.len() + self.object.as_ref().map_or(0, Bytes::len)
+        self.state.len() + self.content.block().map_or(0, Bytes::len)
+    }
+
+    /// Returns the checkpoint that makes this the state of the store, if it has tables.
+    #[must_use]
+    pub fn as_checkpoint(&self) -> Option<Checkpoint> {
+        let Self { index, term, ref state, content: Content::Tables(ref view) } = *self else {
+            return None;
+        };
+        let (state, tables) = (state.clone(), view.tables().clone());
+        Some(Checkpoint { index, term, state, tables, ..Checkpoint::default() })
     }
 }
 
-/// Computes [`Snapshot::digest`] from parts: first those of the state, then those of the object.
-pub(crate) struct Digest {
+/// Computes the digest of a snapshot from its bytes: first those of the state, then the others.
+pub struct Digest {
     state: Xxh3,
     object: Option<Xxh3>,
 }
 
 impl Digest {
     /// Starts the digest of a snapshot at this index and term, with `state` bytes of state.
-    pub(crate) fn of(index: u64, term: u64, state: u64) -> Self {
+    #[must_use]
+    pub fn of(index: u64, term: u64, state: u64) -> Self {
         let numbers = [index, term, state].map(u64::to_le_bytes);
         Self { state: Xxh3::with_seed(xxh3_64(numbers.as_flattened())), object: None }
     }
 
-    pub(crate) fn state(&mut self, bytes: &[u8]) {
+    /// Adds bytes of the state.
+    pub fn state(&mut self, bytes: &[u8]) {
         self.state.update(bytes);
     }
 
     /// Adds bytes of the object. Must be called for an empty object too, since its digest differs
     /// from that of no object.
-    pub(crate) fn object(&mut self, bytes: &[u8]) {
+    pub fn object(&mut self, bytes: &[u8]) {
         let state = &self.state;
         self.object.get_or_insert_with(|| Xxh3::with_seed(state.digest() ^ 1)).update(bytes);
     }
 
-    pub(crate) fn end(&self) -> u64 {
+    /// Returns the digest.
+    #[must_use]
+    pub fn end(&self) -> u64 {
         self.object.as_ref().unwrap_or(&self.state).digest()
     }
 }
@@ -176,6 +218,8 @@ pub struct SnapshotSummary {
     pub code: Arc<Code>,
     /// The present name for each former name of a class.
     pub renamed: BTreeMap<String, String>,
+    /// Whether calls wait for the end of an upgrade.
+    pub is_paused: bool,
 }
 
 /// A request to persist data: first the snapshot, if there is one, then the records in order.

@@ -34,10 +34,8 @@ pub enum Command {
     Expire(SessionId),
     /// Never run this step: it crashed the worker on a majority of the replicas.
     Skip(StepId),
-    /// Make every worker replace its state by a restored snapshot of this state. Then the sets in
-    /// it iterate in the same order on all replicas, also on those that start from this snapshot.
-    /// The number is the index of the last such entry that had an effect: if another one was
-    /// applied since, this one has none.
+    /// Create a checkpoint after this entry. The number is the index of the last one: if another
+    /// one was created since, this command has no effect.
     Checkpoint(u64),
     /// Cancel a call whose caller has stopped waiting.
     Cancel(CallId),
@@ -45,6 +43,8 @@ pub enum Command {
     Wake,
     /// Commit this upgrade, or abort it for this reason. No effect unless it is pending.
     EndUpgrade(UpgradeId, Result<(), UpgradeError>),
+    /// Defer the steps of hosted objects until this upgrade ends. No effect unless it is pending.
+    PauseForUpgrade(UpgradeId),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -95,6 +95,7 @@ impl Command {
             | Self::Checkpoint(_)
             | Self::Cancel(_)
             | Self::EndUpgrade(..)
+            | Self::PauseForUpgrade(_)
             | Self::Wake => 32,
         }
     }
@@ -117,6 +118,7 @@ impl fmt::Display for Command {
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
             Self::Wake => f.write_str("fire timers"),
+            Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),
             Self::EndUpgrade(_, Err(_)) => f.write_str("abort the upgrade"),
         }

@@ -20,17 +20,20 @@
 //! - A part comes from another snapshot: the checksum of the header differs.
 //! - The file is truncated or has more bytes at its end: the header contains the sizes.
 //!
+//! In version 1 the object is the block of the hosted objects. In a backup of a later version it is
+//! the [stream](concoord_store::Export) of the tables.
+//!
 //! Reading allocates memory for the state and the object only after their sizes were compared with
 //! the size of the file. Writing needs no second copy of them.
 
 use std::io::{self, Read, Write};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use concoord_protocol::limits::SNAPSHOT_METADATA_BYTES_MAX;
 use concoord_protocol::message::{SnapshotHeader, SnapshotMetadata};
 use serde::{Deserialize, Serialize};
 
-use crate::format::durable::{Digest, Snapshot};
+use crate::format::durable::{Content, Digest, Snapshot};
 
 /// The version of the format.
 pub const VERSION: u32 = 2;
@@ -73,7 +76,7 @@ pub enum SnapshotError {
     Newer(u32),
 }
 
-/// Writes a snapshot. Each write to `to` has at most 1 MiB.
+/// Writes a snapshot without tables. Each write to `to` has at most 1 MiB.
 ///
 /// # Errors
 /// Errors of `to`.
@@ -86,12 +89,12 @@ pub fn write(
     to: &mut impl Write,
 ) -> io::Result<()> {
     let Snapshot { index, term, .. } = *snapshot;
-    let object = snapshot.object.as_ref().map(|object| object.len() as u64);
+    let object = snapshot.content.block().map(|object| object.len() as u64);
     let state = snapshot.state.len() as u64;
     let header = FileHeader { metadata: metadata.clone(), index, term, state, object };
     let mut parts = Parts::begin(&header, to)?;
     parts.push(&snapshot.state)?;
-    snapshot.object.iter().try_for_each(|object| parts.push(object))
+    snapshot.content.block().into_iter().try_for_each(|object| parts.push(object))
 }
 
 /// Writes a snapshot while it is received: first the bytes of the state, then those of the object.
@@ -233,21 +236,45 @@ pub fn read(
     from: &mut impl Read,
     bytes_max: u64,
 ) -> Result<(SnapshotMetadata, Snapshot), SnapshotError> {
+    let mut block = Vec::new();
+    let (metadata, mut snapshot) = read_in_parts(from, bytes_max, |_, part| {
+        block.extend_from_slice(part);
+        Ok(())
+    })?;
+    if let Content::Block(empty) = &mut snapshot.content {
+        block.shrink_to_fit();
+        *empty = block.into();
+    }
+    Ok((metadata, snapshot))
+}
+
+/// As [`read`], but passes the state and each part of the object to `take`. The result has an empty block in its
+/// place.
+///
+/// # Errors
+/// As for [`read`], and those of `take`.
+pub fn read_in_parts(
+    from: &mut impl Read,
+    bytes_max: u64,
+    mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
+) -> Result<(SnapshotMetadata, Snapshot), SnapshotError> {
     let mut from = Source { from, bytes: 0 };
     let (header, checksum) = from.header()?;
-    let FileHeader { metadata, index, term, state, object } = header;
-    let claimed = state.checked_add(object.unwrap_or(0));
+    let FileHeader { metadata, index, term, state: state_bytes, object } = header;
+    let claimed = state_bytes.checked_add(object.unwrap_or(0));
     if claimed.is_none_or(|claimed| claimed > bytes_max) {
         return Err(from.damaged());
     }
     let mut number = 0;
-    let state = from.parts(checksum, &mut number, state)?;
-    let object = object.map(|bytes| from.parts(checksum, &mut number, bytes)).transpose()?;
+    let mut state = Vec::with_capacity(usize::try_from(state_bytes).map_err(|_| from.damaged())?);
+    from.parts(checksum, &mut number, state_bytes, |part| state.write_all(part))?;
+    from.parts(checksum, &mut number, object.unwrap_or(0), |part| take(&state, part))?;
     // The file contains more than its header announces.
     if from.from.read(&mut [0])? > 0 {
         return Err(from.damaged());
     }
-    Ok((metadata, Snapshot { index, term, state, object }))
+    let content = object.map(|_| Bytes::new()).into();
+    Ok((metadata, Snapshot { index, term, state: state.into(), content }))
 }
 
 /// Reads only the metadata of a snapshot.
@@ -310,18 +337,26 @@ impl<R: Read> Source<'_, R> {
         Ok((header, checksum))
     }
 
-    fn parts(&mut self, header: u32, number: &mut u64, bytes: u64) -> Result<Bytes, SnapshotError> {
-        let bytes = usize::try_from(bytes).map_err(|_| self.damaged())?;
-        let mut parts = BytesMut::zeroed(bytes);
-        for part in parts.chunks_mut(PART_BYTES) {
+    fn parts(
+        &mut self,
+        header: u32,
+        number: &mut u64,
+        mut bytes: u64,
+        mut take: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), SnapshotError> {
+        let mut part = Vec::new();
+        while bytes > 0 {
+            part.resize(bytes.min(PART_BYTES as u64) as usize, 0);
             let checksum = u32::from_le_bytes(self.take()?);
-            self.fill(part)?;
-            if part_checksum(header, *number, part) != checksum {
+            self.fill(&mut part)?;
+            if part_checksum(header, *number, &part) != checksum {
                 return Err(self.damaged());
             }
+            take(&part)?;
             *number += 1;
+            bytes -= part.len() as u64;
         }
-        Ok(parts.freeze())
+        Ok(())
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {

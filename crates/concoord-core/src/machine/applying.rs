@@ -27,7 +27,7 @@ pub(crate) enum Effect {
     HostDeferred(u64, Times, HostedCall),
     /// The worker must skip the step with this number.
     Skip(u64),
-    /// The worker must create a checkpoint after this entry.
+    /// A checkpoint follows this entry.
     Checkpoint,
     /// The upgrade is committed. The worker must switch to this code, if the code has changed.
     Upgraded(Option<Arc<Code>>),
@@ -59,6 +59,12 @@ impl Applying<'_> {
         self.state.step += 1;
         let State { step: number, time_ms, clock_ms, .. } = *self.state;
         Step { index: self.index, number, time_ms, clock_ms, version: self.state.view.version }
+    }
+
+    /// Makes all replicas create a checkpoint after this entry.
+    pub(super) fn checkpoint(&mut self) {
+        self.state.last_checkpoint = self.index;
+        self.emit(Effect::Checkpoint);
     }
 
     /// Ends a call that was not parked.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
-use concoord_protocol::message::{HostedStep, MethodCall};
+use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 use concoord_protocol::version::Version;
@@ -68,6 +68,9 @@ pub(super) fn run(
                 Ok(arguments) => arguments,
                 Err(error) => return at.refuse(call.id(), Refusal::Malformed(error.to_string())),
             };
+            if needs_worker(at.state, operation, class) && !operation.must_bypass_log() {
+                return host_operation(at, objects, steps, (operation, class), call);
+            }
             let result = match (operation, class) {
                 (Operation::Watch, Some(class)) => {
                     return watch(at, objects, class, &call, &arguments);
@@ -101,6 +104,7 @@ pub(super) fn read(
         Ok(Target::Method(class)) if class.is_hosted() => return None,
         Ok(Target::Method(class)) => objects.read(state, class.name(), call, limit),
         Ok(Target::Operation(operation, class)) => match Arguments::decode(&call.arguments) {
+            Ok(_) if needs_worker(state, operation, class) => return None,
             Ok(arguments) => {
                 outcome_of(query(state, objects, (operation, class), &call.object, &arguments))
             }
@@ -176,9 +180,9 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     if is_create && is_permanent(at.state, known) {
         return at.finish(id, version1::answer_creation(&call));
     }
-    // During an upgrade, either version may run the call, so the worker checks the method instead.
+    // During the pause of an upgrade, either version may run the call, so the worker checks the method instead.
     if !is_create
-        && at.state.upgrade.is_none()
+        && !at.state.is_paused()
         && let Err(refusal) = check_method(class, &call.method)
     {
         return at.refuse(id, refusal);
@@ -187,8 +191,9 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
         watch_calls::notify_call(at, object, &call);
     }
-    // The worker creates the object, but the log decides whether there is room for its name.
+    // In version 1 the worker creates the object, but the log decides whether there is room for its name.
     if known.is_none()
+        && !at.state.has_store()
         && let Err(refusal) = at.state.directory.find_or_add(class.name(), &call.object.name)
     {
         return at.refuse(id, refusal);
@@ -198,8 +203,67 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     steps.send(at, if is_create { HostedStep::Create(call) } else { HostedStep::Call(call) });
 }
 
+/// Whether an operation depends on which hosted objects exist. Only the worker knows that.
+fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_>>) -> bool {
+    let concerns_hosted = if matches!(operation, Operation::ListObjects | Operation::ListClasses) {
+        !state.catalog.code.interfaces.is_empty()
+    } else {
+        matches!(operation, Operation::Remove | Operation::Describe)
+            && class.is_some_and(FoundClass::is_hosted)
+    };
+    concerns_hosted && state.has_store()
+}
+
+/// Sends the worker such an operation.
+fn host_operation(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    (operation, class): (Operation, Option<FoundClass<'_>>),
+    call: Call,
+) {
+    at.state.sessions.start(call.session, call.sequence);
+    let step = match class.filter(|_| operation == Operation::Remove) {
+        Some(class) => {
+            let call = method_call(call.id(), class.name(), call);
+            if let Some(watched) = at.state.find(&call.object) {
+                objects.remove(at, watched, &call.object);
+            }
+            HostedStep::Delete(call)
+        }
+        None => hosted_read(at.state, objects, call),
+    };
+    at.state.step += 1;
+    steps.send(at, step);
+}
+
+/// Returns the step for a read that the worker must run.
+pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> HostedStep {
+    let name = &call.object;
+    let query = Operation::of(&call.method).map(|operation| {
+        if operation == Operation::ListClasses {
+            return Query::Classes(queries::classes(state, objects.classes()));
+        }
+        if operation == Operation::ListObjects {
+            let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+            return Query::Names(queries::names(state, &arguments), queries::NAMES_MAX);
+        }
+        // The read may have waited for an upgrade that has removed the class.
+        let class = state.catalog.find(&name.class, objects.classes(), state.view.version);
+        let class = class.ok_or_else(|| queries::no_object(name));
+        let described = class.and_then(|class| queries::describe(state, objects, class, name));
+        Query::Describe(outcome_of(described), raised(queries::no_object(name)))
+    });
+    let class = state.catalog.resolve(&name.class).to_owned();
+    let call = method_call(call.id(), &class, call);
+    match query {
+        Some(query) => HostedStep::Query(call, Box::new(query)),
+        None => HostedStep::Call(call),
+    }
+}
+
 /// Returns a call as the worker gets it: with the present name of its class.
-pub(super) fn method_call(id: CallId, class: &str, call: Call) -> MethodCall {
+fn method_call(id: CallId, class: &str, call: Call) -> MethodCall {
     let Call { thread, mut object, method, arguments, .. } = call;
     if object.class != class {
         object.class = class.into();
@@ -285,9 +349,9 @@ fn query(
 ) -> Result<Value, Exception> {
     match operation {
         (Operation::Describe, Some(class)) => queries::describe(state, objects, class, object),
-        (Operation::ListObjects, _) => Ok(queries::names(state, arguments)),
+        (Operation::ListObjects, _) => Ok(queries::pairs(queries::names(state, arguments))),
         (Operation::ListHeld, _) => Ok(queries::held(state, arguments)),
-        (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes())),
+        (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes()).to_value()),
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (other, _) => unreachable!("{other:?} is no query"),

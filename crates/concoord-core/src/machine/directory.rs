@@ -1,12 +1,16 @@
 //! The names of objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::limits::OBJECTS_MAX;
 use serde::{Deserialize, Serialize};
+
+use super::records::{Kind, Loading, Saving};
+use super::tracked::Tracked;
+use crate::error::RestoreError;
 
 /// The id of an object. The cluster numbers them in the order of their creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,14 +24,15 @@ impl ObjectId {
 /// The objects that live in the replica, each with its encoded state.
 pub(super) type EncodedObjects = Vec<(ObjectId, Bytes)>;
 
-/// The names of all objects. Classes have their present names here.
+/// The names of the objects in this process, and of the hosted ones that are watched. In version 1
+/// it has all hosted ones. Classes have their present names here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Directory {
     /// By class, then by name.
     ids: BTreeMap<String, BTreeMap<String, ObjectId>>,
-    names: BTreeMap<ObjectId, ObjectName>,
+    names: Tracked<ObjectId, ObjectName>,
     /// Objects that were created with arguments.
-    pub(super) configured: BTreeSet<ObjectId>,
+    pub(super) configured: Tracked<ObjectId, ()>,
     /// The last id that was assigned.
     pub(super) last_id: u64,
 }
@@ -83,7 +88,7 @@ impl Directory {
     /// Records whether an object was created with arguments.
     pub(super) fn configure(&mut self, id: ObjectId, with_arguments: bool) {
         if with_arguments {
-            self.configured.insert(id);
+            self.configured.insert(id, ());
         } else {
             self.configured.remove(&id);
         }
@@ -121,5 +126,26 @@ impl Directory {
     ) -> impl Iterator<Item = (&'a str, ObjectId)> + use<'a> {
         let objects = self.ids.get(class).map(|it| it.range::<str, _>((start, Bound::Unbounded)));
         objects.into_iter().flatten().map(|(name, id)| (name.as_str(), *id))
+    }
+}
+
+/// Checkpoints.
+impl Directory {
+    pub(super) fn without_records(&self) -> Self {
+        Self { last_id: self.last_id, ..Self::default() }
+    }
+
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        to.map(Kind::Name, &mut self.names);
+        to.map(Kind::Configured, &mut self.configured);
+    }
+
+    pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
+        self.names = from.map(Kind::Name)?;
+        self.configured = from.map(Kind::Configured)?;
+        for (id, ObjectName { class, name }) in self.names.iter() {
+            self.ids.entry(class.clone()).or_default().insert(name.clone(), *id);
+        }
+        Ok(())
     }
 }

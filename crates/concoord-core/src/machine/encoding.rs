@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::directory::{EncodedObjects, ObjectId};
+use super::hosted_steps::StepResult;
 use super::state::State;
 use super::version1::OldState;
 use crate::error::RestoreError;
@@ -25,11 +26,20 @@ impl Snapshot {
     pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
         Versions::SUPPORTED.check(self.version())?;
         // The summary does not depend on the default class.
-        State::decode(&self.state, "").map(|(state, _)| state.summary())
+        let CapturedState { state, sessions, .. } = CapturedState::decode(&self.state, "")?;
+        Ok(SnapshotSummary {
+            sessions,
+            calls: state.calls,
+            time_ms: state.time_ms,
+            code: Arc::clone(&state.catalog.code),
+            renamed: state.catalog.renamed.clone(),
+            is_paused: state.is_paused(),
+            view: state.view,
+        })
     }
 
     /// Replaces the code in a backup of that default class. The new code must have all classes of
-    /// the old one. Returns the migration that the caller must apply to [`Snapshot::object`], by the
+    /// the old one. Returns the migration that the caller must apply to [`Snapshot::content`], by the
     /// rules of the latest version, which the backup has from now on.
     ///
     /// # Errors
@@ -39,59 +49,53 @@ impl Snapshot {
         default_class: &str,
         code: Arc<Code>,
     ) -> Result<Migration, RestoreError> {
-        let (mut state, objects) = State::decode(&self.state, default_class)?;
+        let mut captured = CapturedState::decode(&self.state, default_class)?;
+        let state = &mut captured.state;
         let is_built_in = |name: &str| builtin::interface(name).is_some();
         let catalog = state.catalog.changed(&code, &ClassChanges::default(), is_built_in);
         state.catalog = Arc::new(catalog.map_err(RestoreError::Classes)?);
         state.view.version = Versions::SUPPORTED.max;
-        self.state = state.encode(&objects);
-        Ok(state.migration_to(code, Duration::MAX))
+        self.state = captured.encode();
+        Ok(captured.state.migration_to(code, Duration::MAX))
     }
 }
 
-/// A copy of the state, with the encoded objects of this process.
+/// A copy of the state. That of a checkpoint lacks everything that is a record.
 pub(crate) struct CapturedState {
     pub(crate) state: State,
+    /// The number of sessions.
+    pub(super) sessions: usize,
     pub(super) objects: EncodedObjects,
+    /// Results of earlier steps that have arrived since the copy was made. The hosted objects of the
+    /// snapshot contain their effects.
+    pub(crate) late: Vec<StepResult>,
 }
 
 impl CapturedState {
-    pub(crate) fn encode(&self) -> Bytes {
-        self.state.encode(&self.objects)
-    }
-}
-
-impl State {
-    /// Decodes the state and the objects. A state of version 1 may need the default class.
-    pub(super) fn decode(
-        encoded: &Bytes,
-        default_class: &str,
-    ) -> Result<(Self, EncodedObjects), RestoreError> {
+    /// Decodes [`Snapshot::state`]. A state of version 1 may need the default class.
+    pub(super) fn decode(encoded: &Bytes, default_class: &str) -> Result<Self, RestoreError> {
         if encoded.first() == Some(&Version::V1.0) {
             let (state, objects) = decode::<OldState>(encoded)?;
-            return Ok((state.into_state(&objects, default_class), objects));
+            let state = state.into_state(&objects, default_class);
+            return Ok(Self { sessions: state.sessions.len(), state, objects, late: Vec::new() });
         }
-        decode(encoded)
+        let ((state, sessions, late), objects) = decode(encoded)?;
+        Ok(Self { state, sessions, objects, late })
     }
 
-    pub(crate) fn summary(self) -> SnapshotSummary {
-        let Self { view, sessions, time_ms, calls, catalog, .. } = self;
-        let code = Arc::clone(&catalog.code);
-        SnapshotSummary {
-            view,
-            sessions: sessions.len(),
-            calls,
-            time_ms,
-            code,
-            renamed: catalog.renamed.clone(),
+    pub(crate) fn encode(&mut self) -> Bytes {
+        if self.state.has_store() {
+            return encode(&(&self.state, self.sessions, &self.late), &self.objects);
         }
+        self.record_late_results();
+        encode(&OldState::of(&self.state), &self.objects)
     }
 
-    fn encode(&self, objects: &[(ObjectId, Bytes)]) -> Bytes {
-        if self.view.version < Version::V2 {
-            return encode(&OldState::of(self), objects);
+    /// Records the late results in the state, which must be complete.
+    pub(super) fn record_late_results(&mut self) {
+        for result in self.late.drain(..) {
+            result.record(&mut self.state);
         }
-        encode(self, objects)
     }
 }
 

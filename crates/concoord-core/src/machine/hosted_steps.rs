@@ -10,6 +10,7 @@ use concoord_protocol::code::UpgradeError;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::value::{Exception, Value};
+use serde::{Deserialize, Serialize};
 
 use super::answer_hash::AnswerHash;
 use super::applying::{Applying, Effect, outcome_of};
@@ -45,7 +46,7 @@ impl HostedSteps {
         }
     }
 
-    /// Sends the present step to the worker, or defers it while an upgrade is pending.
+    /// Sends the present step to the worker, or defers it during the pause of an upgrade.
     pub(super) fn send(&mut self, at: &mut Applying<'_>, mut step: HostedStep) {
         let State { step: number, time_ms, clock_ms, .. } = *at.state;
         let (id, bytes) = match step.call() {
@@ -54,7 +55,7 @@ impl HostedSteps {
         };
         let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
         let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
-        let Some(upgrade) = &mut at.state.upgrade else {
+        let Some(upgrade) = at.state.upgrade.as_mut().filter(|upgrade| upgrade.is_paused) else {
             let number = self.add(unfinished);
             return at.emit(Effect::Host(HostedCall { number, step }));
         };
@@ -126,58 +127,64 @@ impl HostedSteps {
         *self = Self { last_number: self.last_number, due: Some(due), ..Self::default() };
     }
 
-    /// See [`Machine::done`](super::Machine::done).
-    pub(super) fn done(
-        &mut self,
-        done: StepProgress,
-        state: &mut State,
-        mut captured: Option<&mut State>,
-    ) -> Option<(AnswerHash, Option<Effect>)> {
-        let number = done.number();
-        let Unfinished { index, id, bytes, cancels, .. } = *self.unfinished.get(&number)?;
-        let answer = AnswerHash::new(index, id, &done);
-        // The captured state is older than this answer, but the captured object contains its
-        // effect.
-        for state in std::iter::once(&mut *state).chain(captured.as_deref_mut()) {
-            state.answers = state.answers.wrapping_add(answer.hash);
-        }
+    /// Returns the result of a step; `None` if the number belongs to a read.
+    pub(super) fn result(&mut self, progress: &StepProgress) -> Option<StepResult> {
+        let number = progress.number();
+        let step = *self.unfinished.get(&number)?;
         // A step may end other calls before it ends itself.
-        if done.is_last() {
+        if progress.is_last() {
             self.unfinished.remove(&number);
-            self.bytes -= bytes + STEP_BYTES;
+            self.bytes -= step.bytes + STEP_BYTES;
         }
-        // If an object has lost track of a parked call, the machine ends the call when it is
-        // cancelled.
-        let cancelled = cancels.filter(|it| state.sessions.is_parked(it.session, it.sequence));
-        let states = std::iter::once(state).chain(captured);
-        let effect = match (done, id) {
+        Some(StepResult { step, progress: progress.clone() })
+    }
+}
+
+/// The progress of a step, as the worker has reported it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StepResult {
+    step: Unfinished,
+    progress: StepProgress,
+}
+
+impl StepResult {
+    /// Records this in a state that contains the step. Returns the hash to compare with other
+    /// replicas, and the reply to the client.
+    pub(super) fn record(self, state: &mut State) -> (AnswerHash, Option<Effect>) {
+        let Unfinished { index, id, cancels, .. } = self.step;
+        let answer = AnswerHash::new(index, id, &self.progress);
+        state.answers = state.answers.wrapping_add(answer.hash);
+        let effect = match (self.progress, id) {
             (StepProgress::Woken(_, call, outcome), _) => {
-                states.for_each(|state| state.record_parked_reply(call, &outcome));
+                state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))
             }
             (StepProgress::Ended(_, outcome), StepId::Call(call)) => {
-                states.for_each(|state| state.record_reply(call, &outcome));
+                state.record_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))
             }
             (StepProgress::Parked(_), StepId::Call(call)) => {
-                states.for_each(|state| state.sessions.park_hosted(call.session, call.sequence));
+                state.sessions.park_hosted(call.session, call.sequence);
                 Some(Effect::Parked(call))
             }
             (
                 StepProgress::Ended(_, Outcome::Refused(Refusal::ObjectCrashed)),
                 StepId::Internal(step),
             ) => {
-                states.for_each(|state| state.skipped(step));
+                state.skipped(step);
                 None
             }
-            (StepProgress::Ended(..) | StepProgress::Parked(_), StepId::Internal(_)) => cancelled
-                .map(|call| {
+            // If an object has lost track of a parked call, the machine ends the call when it is
+            // cancelled.
+            (StepProgress::Ended(..) | StepProgress::Parked(_), StepId::Internal(_)) => {
+                cancels.filter(|it| state.sessions.is_parked(it.session, it.sequence)).map(|call| {
                     let outcome = Outcome::Refused(Refusal::Cancelled);
-                    states.for_each(|state| state.record_parked_reply(call, &outcome));
+                    state.record_parked_reply(call, &outcome);
                     Effect::Replied(call, outcome)
-                }),
+                })
+            }
         };
-        Some((answer, effect))
+        (answer, effect)
     }
 }
 

@@ -30,6 +30,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::catalog::Catalog;
+use super::records::{Kind, Loading, Saving};
+use super::tracked::Tracked;
+use crate::error::RestoreError;
 
 /// Outcomes up to this size are stored even beyond [`CLIENT_KEYED_BYTES_MAX`].
 const SMALL_OUTCOME_BYTES: usize = 256;
@@ -42,6 +45,10 @@ pub(super) struct IdempotencyKeys {
     running: BTreeMap<CallId, (String, IdempotencyKey)>,
     /// All keys with the log time at which they expire, the earliest first.
     expirations: VecDeque<(u64, String, IdempotencyKey)>,
+    /// When each key expires. It knows which keys have changed, and is empty until the first
+    /// checkpoint needs it.
+    #[serde(skip)]
+    stored: Option<Tracked<(String, IdempotencyKey), u64>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +77,9 @@ impl IdempotencyKeys {
         let outcome = if fits { outcome.clone() } else { Outcome::Refused(Refusal::OutcomeLost) };
         client.bytes += outcome.size();
         client.calls.get_mut(&key).expect("a running call has a key").outcome = Some(outcome);
+        if let Some(stored) = &mut self.stored {
+            stored.get_mut(&(name, key));
+        }
     }
 
     /// Deletes the keys that have expired at that log time.
@@ -83,6 +93,9 @@ impl IdempotencyKeys {
             self.running.remove(&call.id);
             if client.calls.is_empty() {
                 self.clients.remove(&name);
+            }
+            if let Some(stored) = &mut self.stored {
+                stored.remove(&(name, key));
             }
         }
     }
@@ -123,7 +136,11 @@ impl IdempotencyKeys {
         self.clients.entry(client.into()).or_default().calls.insert(key, first);
         self.running.insert(call.id(), (client.into(), key));
         let lifetime_ms = IDEMPOTENCY_KEY_LIFETIME.as_secs() * 1000;
-        self.expirations.push_back((clock_ms.saturating_add(lifetime_ms), client.into(), key));
+        let expiration = clock_ms.saturating_add(lifetime_ms);
+        self.expirations.push_back((expiration, client.into(), key));
+        if let Some(stored) = &mut self.stored {
+            stored.insert((client.into(), key), expiration);
+        }
     }
 
     /// Returns the outcome of the first call with that key. `may_end` tells whether a call that has
@@ -141,6 +158,38 @@ impl IdempotencyKeys {
             Some(first) if may_end(first.id) => Outcome::Refused(Refusal::Repeated),
             Some(_) => Outcome::Refused(Refusal::Cancelled),
         }
+    }
+}
+
+/// Checkpoints.
+impl IdempotencyKeys {
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        let stored = self.stored.get_or_insert_with(|| {
+            let all = self.expirations.iter().map(|(at, name, key)| ((name.clone(), *key), *at));
+            all.collect::<BTreeMap<_, _>>().into()
+        });
+        stored.take_changes(|name_and_key @ (name, key), expiration| {
+            let call = self.clients.get(name).and_then(|client| client.calls.get(key));
+            to.set(Kind::IdempotencyKey, name_and_key, expiration.zip(call).as_ref());
+        });
+    }
+
+    pub(super) fn load(from: Loading<'_>) -> Result<Self, RestoreError> {
+        let (mut this, mut stored) = (Self::default(), BTreeMap::new());
+        let records: Tracked<(String, IdempotencyKey), (u64, KeyedCall)> =
+            from.map(Kind::IdempotencyKey)?;
+        for ((name, key), (expiration, call)) in records.iter() {
+            let client = this.clients.entry(name.clone()).or_default();
+            client.calls.insert(*key, call.clone());
+            match &call.outcome {
+                Some(outcome) => client.bytes += outcome.size(),
+                None => drop(this.running.insert(call.id, (name.clone(), *key))),
+            }
+            this.expirations.push_back((*expiration, name.clone(), *key));
+            stored.insert((name.clone(), *key), *expiration);
+        }
+        this.expirations.make_contiguous().sort();
+        Ok(Self { stored: Some(Tracked::stored(stored)), ..this })
     }
 }
 

@@ -8,23 +8,24 @@ use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, Sessio
 use concoord_protocol::interface::INIT;
 use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value};
 use concoord_protocol::version::Version;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::applying::{Applying, Effect, RESULT_LIMIT, outcome_of, raised};
 use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
+use super::records::{Loading, Saving};
 use super::state::State;
+use super::stored_objects::{self, Instances};
 use super::waits::Due;
-use super::watch_calls;
+use super::{version1, watch_calls};
 use crate::classes::{Class, Classes};
-use crate::error::{MissingClass, RestoreError};
+use crate::error::RestoreError;
 use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
 
 /// The objects of this replica, without the hosted ones. A parameter `class` is the present name of
 /// a class that the catalog has.
 pub(super) struct Objects {
     classes: Classes,
-    instances: BTreeMap<ObjectId, Box<dyn Object>>,
+    instances: Instances,
 }
 
 /// The instances.
@@ -32,7 +33,7 @@ impl Objects {
     /// Starts with the first object of a cluster, if its class is in the registry.
     pub(super) fn new(classes: Classes, default_class: &str) -> Self {
         let first = classes.get(default_class).map(|class| (ObjectId::FIRST, class.create()));
-        Self { classes, instances: first.into_iter().collect() }
+        Self { classes, instances: BTreeMap::from_iter(first).into() }
     }
 
     pub(super) const fn classes(&self) -> &Classes {
@@ -85,18 +86,27 @@ impl Objects {
     ) -> Result<(), RestoreError> {
         let mut instances = BTreeMap::new();
         for (id, state) in encoded {
-            let class = &directory.name(id).ok_or(RestoreError::UnnamedObject)?.class;
-            let mut object = self.fresh(class).ok_or_else(|| MissingClass::Class(class.clone()))?;
+            let mut object = stored_objects::create(id, directory, &self.classes)?;
             object.restore(&state)?;
             instances.insert(id, object);
         }
-        self.instances = instances;
+        self.instances = instances.into();
         Ok(())
     }
 
-    pub(super) fn digest(&self) -> u64 {
-        let objects = self.instances.iter();
-        objects.fold(0, |seed, (id, object)| xxh3_64_with_seed(&object.snapshot(), seed ^ id.0))
+    /// Adds the objects that have changed to a checkpoint.
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        stored_objects::save(&mut self.instances, to);
+    }
+
+    /// Replaces all objects by those of a checkpoint. After an error they are unchanged.
+    pub(super) fn load(
+        &mut self,
+        from: Loading<'_>,
+        directory: &Directory,
+    ) -> Result<(), RestoreError> {
+        self.instances = stored_objects::load(from, directory, &self.classes)?;
+        Ok(())
     }
 
     /// Deletes an object of any class with its name. The calls that are parked in this process raise
@@ -121,14 +131,13 @@ impl Objects {
     /// it is watched, has parked calls or timers, or was created with arguments or with the cluster.
     pub(super) fn delete_if_initial(&mut self, state: &mut State, id: ObjectId) {
         let State { directory, waits, watches, .. } = &*state;
-        let is_initial = || match self.instances.get(&id) {
-            Some(object) => object.is_initial(),
+        let is_initial = match self.instances.get(&id) {
+            Some(object) => id != ObjectId::FIRST && object.is_initial(),
             // It was only watched, or it is a hosted one.
-            None => directory.name(id).is_some_and(|name| !state.catalog.code.has(&name.class)),
+            None => !version1::needs_name(state, id),
         };
-        if id != ObjectId::FIRST
-            && is_initial()
-            && !directory.configured.contains(&id)
+        if is_initial
+            && !directory.configured.contains_key(&id)
             && watches.count(id) == 0
             && waits.is_idle(id)
         {
@@ -155,7 +164,7 @@ impl Objects {
                 return false;
             }
         };
-        self.instances.entry(object).or_insert_with(|| {
+        self.instances.get_or_insert_with(object, || {
             self.classes.get(class).expect("a replica that lacks a class stops").create()
         });
         // Only its own tokens concern the object.

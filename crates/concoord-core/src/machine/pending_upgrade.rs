@@ -13,6 +13,8 @@ pub(crate) struct PendingUpgrade {
     pub(crate) migration: Migration,
     /// The operator's call. It is answered when the upgrade ends.
     pub(super) call: CallId,
+    /// Whether steps are deferred. Until then, the objects migrate in the background.
+    pub(crate) is_paused: bool,
     /// The steps that the worker gets after the upgrade, in order.
     pub(super) deferred: Vec<(Unfinished, Times, HostedStep)>,
     /// Approximate memory of these steps.

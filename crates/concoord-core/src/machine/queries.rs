@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use concoord_protocol::call::{ObjectName, SessionId};
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
+use concoord_protocol::message::Listed;
 use concoord_protocol::value::{Arguments, Exception, Value};
 
 use super::catalog::FoundClass;
@@ -18,7 +19,7 @@ use super::waits::Since;
 use crate::classes::Classes;
 
 /// Maximum names in one reply.
-const NAMES_MAX: usize = 1000;
+pub(super) const NAMES_MAX: usize = 1000;
 
 /// Maximum listed holders of one object, and maximum listed waiters.
 const LISTED_MAX: usize = 100;
@@ -34,7 +35,7 @@ struct Parties {
 }
 
 /// Lists the classes.
-pub(super) fn classes(state: &State, classes: &Classes) -> Value {
+pub(super) fn classes(state: &State, classes: &Classes) -> ClassList {
     let catalog = &state.catalog;
     let built_in = classes.iter().filter(|class| class.is_built_in_at(state.view.version));
     let built_in =
@@ -46,17 +47,16 @@ pub(super) fn classes(state: &State, classes: &Classes) -> Value {
         former_names: catalog.former_names(class.name()).map(Into::into).collect(),
     });
     let registered = classes.embedded().filter(|interface| !catalog.embedded.contains(interface));
-    let list = ClassList {
+    ClassList {
         classes: summaries.collect(),
         default_class: catalog.default_class.clone(),
         registered: registered.cloned().collect(),
-    };
-    list.to_value()
+    }
 }
 
 /// Lists names, those of the default class first. The first argument selects a class. The second one
 /// is the last pair of the previous reply.
-pub(super) fn names(state: &State, arguments: &Arguments) -> Value {
+pub(super) fn names(state: &State, arguments: &Arguments) -> Vec<Listed> {
     let State { catalog, directory, .. } = state;
     let selected = Some(text(arguments.positional.first())).filter(|class| !class.is_empty());
     let after = match arguments.positional.get(1) {
@@ -66,18 +66,39 @@ pub(super) fn names(state: &State, arguments: &Arguments) -> Value {
         _ => None,
     };
     let rank = |class| (class != catalog.default_class, class);
-    let mut classes: Vec<&str> = directory.classes().collect();
+    let is_in_worker = |class: &str| state.has_store() && catalog.code.has(class);
+    let hosted = catalog.code.interfaces.iter().map(|interface| interface.class.as_str());
+    let mut classes: Vec<&str> = directory.classes().chain(hosted).collect();
     classes.retain(|class| {
         selected.is_none_or(|selected| catalog.resolve(selected) == *class)
             && after.is_none_or(|(last, _)| rank(last) <= rank(class))
     });
     classes.sort_by_key(|class| rank(class));
-    let pairs = classes.into_iter().flat_map(|class| {
+    classes.dedup();
+    let parts = classes.into_iter().flat_map(|class| {
         let last = after.filter(|(last, _)| *last == class).map(|(_, name)| name);
         let names = directory.of_class(class, last.map_or(Bound::Unbounded, Bound::Excluded));
-        names.map(move |(name, _)| Value::Tuple(vec![class.into(), name.into()]))
+        let names = names.map(|(name, _)| ObjectName { class: class.into(), name: name.into() });
+        let whole = is_in_worker(class).then(|| Listed::Class(class.into(), last.map(Into::into)));
+        let known = whole.is_none().then_some(names).into_iter().flatten().map(Listed::Object);
+        whole.into_iter().chain(known)
     });
-    Value::List(pairs.take(NAMES_MAX).collect())
+    // A hosted class may have no objects, so it does not count.
+    let mut known = 0;
+    let fitting = parts.take_while(|part| {
+        known += usize::from(matches!(part, Listed::Object(_)));
+        known <= NAMES_MAX
+    });
+    fitting.collect()
+}
+
+/// Returns the result for [`names`] of objects in this process.
+pub(super) fn pairs(names: Vec<Listed>) -> Value {
+    let pairs = names.into_iter().map(|part| match part {
+        Listed::Object(ObjectName { class, name }) => Value::Tuple(vec![class.into(), name.into()]),
+        Listed::Class(..) => unreachable!("the worker lists hosted classes"),
+    });
+    Value::List(pairs.collect())
 }
 
 /// Describes an object of that class, with its holders and waiters.
@@ -88,8 +109,8 @@ pub(super) fn describe(
     name: &ObjectName,
 ) -> Result<Value, Exception> {
     let id = state.directory.find(class.name(), &name.name);
-    if id.is_none() && class.is_hosted() {
-        return Err(Exception::builtin("LookupError", format!("there is no {name}")));
+    if id.is_none() && class.is_hosted() && !state.has_store() {
+        return Err(no_object(name));
     }
     let mut fields = vec![
         ("class", Value::from(class.name())),
@@ -101,6 +122,10 @@ pub(super) fn describe(
     let parties = id.and_then(|id| parties(state, |object| object == id).remove(&id));
     fields.extend(describe_parties(state, parties.unwrap_or_default()));
     Ok(as_dict(fields))
+}
+
+pub(super) fn no_object(name: &ObjectName) -> Exception {
+    Exception::builtin("LookupError", format!("there is no {name}"))
 }
 
 /// The objects that are held or waited for, from the first one after the number in the

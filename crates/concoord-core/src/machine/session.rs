@@ -68,6 +68,10 @@ use concoord_protocol::limits::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::records::{Kind, Loading, Saving};
+use super::tracked::Tracked;
+use crate::error::RestoreError;
+
 /// The upper 32 bits of a session id are the recovery epoch in which the session was opened. A
 /// replica that continues alone may lack sessions that the others have opened. With a higher epoch,
 /// its new ids can't equal the ids of those.
@@ -76,7 +80,7 @@ const RECOVERY_EPOCH_SHIFT: u32 = 32;
 /// All open sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sessions {
-    open: BTreeMap<SessionId, Session>,
+    open: Tracked<SessionId, Session>,
     /// The greatest id so far, also of ended sessions. The next id is greater.
     opened: u64,
     /// The number of open sessions for each [`Origin::client_name`].
@@ -207,7 +211,7 @@ impl Sessions {
         let mut overfull = BTreeSet::new();
         // For each client name: the bytes of all its sessions, and its largest session.
         let mut clients = BTreeMap::<&str, (usize, (usize, SessionId))>::new();
-        for (id, session) in &self.open {
+        for (id, session) in self.open.iter() {
             if session.is_overfull() {
                 overfull.insert(*id);
             }
@@ -397,6 +401,25 @@ impl Sessions {
             session.store_reply(sequence, Outcome::Refused(Refusal::Cancelled));
         }
         is_new
+    }
+}
+
+/// Checkpoints.
+impl Sessions {
+    pub(super) fn without_records(&self) -> Self {
+        Self { opened: self.opened, ..Self::default() }
+    }
+
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        to.map(Kind::Session, &mut self.open);
+    }
+
+    pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
+        self.open = from.map(Kind::Session)?;
+        for name in self.open.values().filter_map(|session| session.origin.client_name.clone()) {
+            *self.counts.entry(name).or_default() += 1;
+        }
+        Ok(())
     }
 }
 

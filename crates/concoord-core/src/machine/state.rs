@@ -16,8 +16,10 @@ use super::catalog::Catalog;
 use super::directory::{Directory, ObjectId};
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
+use super::records::{Loading, Saving};
 use super::waits::{Since, Waits};
 use super::watches::Watches;
+use crate::error::RestoreError;
 use crate::machine::session::{CallStatus, Sessions};
 
 /// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
@@ -78,6 +80,16 @@ impl State {
     /// Returns the object with that name, if it exists. Its class may have any of its names.
     pub(super) fn find(&self, name: &ObjectName) -> Option<ObjectId> {
         self.directory.find(self.catalog.resolve(&name.class), &name.name)
+    }
+
+    /// Whether the store has the state, and the worker the names of the hosted objects.
+    pub(crate) fn has_store(&self) -> bool {
+        self.view.version >= Version::V2
+    }
+
+    /// Whether the steps of hosted objects wait for the end of an upgrade.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_paused)
     }
 
     /// Returns the name in the token of a caller. Operators share the empty name.
@@ -170,5 +182,44 @@ impl State {
         let sessions = xxh3_64_with_seed(sessions.map(u64::to_le_bytes).as_flattened(), objects);
         let answers = [self.outcomes, self.answers];
         xxh3_64_with_seed(answers.map(u64::to_le_bytes).as_flattened(), sessions)
+    }
+}
+
+/// Checkpoints.
+impl State {
+    /// Returns the part of the state that each checkpoint writes as a whole.
+    pub(super) fn without_records(&self) -> Self {
+        Self {
+            view: self.view.clone(),
+            sessions: self.sessions.without_records(),
+            skipped: self.skipped.clone(),
+            directory: self.directory.without_records(),
+            waits: Waits::default(),
+            watches: Watches::default(),
+            revocations: self.revocations.clone(),
+            catalog: Arc::clone(&self.catalog),
+            upgrade: self.upgrade.clone(),
+            idempotency_keys: IdempotencyKeys::default(),
+            ..*self
+        }
+    }
+
+    /// Adds the records that have changed.
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        self.sessions.save(to);
+        self.directory.save(to);
+        self.waits.save(to);
+        self.watches.save(to);
+        self.idempotency_keys.save(to);
+    }
+
+    /// Completes a state [without records](State::without_records).
+    pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
+        self.sessions.load(from)?;
+        self.directory.load(from)?;
+        self.waits = Waits::load(from)?;
+        self.watches = Watches::load(from)?;
+        self.idempotency_keys = IdempotencyKeys::load(from)?;
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use concoord_protocol::call::{Call, ObjectName};
 use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::code::{Migration, UpgradeError};
-use concoord_protocol::message::HostedStep;
+use concoord_protocol::message::{HostedStep, Listed, Query};
 use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
 
@@ -37,15 +37,32 @@ pub(super) fn begin(
     };
     at.state.step += 1;
     migration.id.0 = at.state.step;
-    let mut removed = migration.changes.removed.clone();
-    removed.retain(|class| at.state.catalog.code.has(class));
+    let is_same_code = migration.code == at.state.catalog.code;
     at.state.sessions.start(call.session, call.sequence);
     at.state.upgrade = Some(PendingUpgrade {
         migration,
         call: call.id(),
+        is_paused: false,
         deferred: Vec::new(),
         deferred_bytes: 0,
     });
+    if is_same_code || !at.state.has_store() {
+        pause(at, steps);
+    } else {
+        // The migration reads the store.
+        at.checkpoint();
+    }
+}
+
+/// Defers the steps of hosted objects from now on, unless that has begun already.
+pub(super) fn pause(at: &mut Applying<'_>, steps: &mut HostedSteps) {
+    let Some(upgrade) = at.state.upgrade.as_mut().filter(|it| !it.is_paused) else { return };
+    upgrade.is_paused = true;
+    let mut removed = upgrade.migration.changes.removed.clone();
+    removed.retain(|class| at.state.catalog.code.has(class));
+    if at.state.has_store() {
+        at.checkpoint();
+    }
     // These are the first steps of the new worker. An abort drops them.
     for class in removed {
         if at.state.upgrade.is_some() {
@@ -92,7 +109,9 @@ fn next_catalog(
     let version = state.view.version;
     let is_built_in = |name: &str| classes.get(name).is_some_and(|it| it.is_built_in_at(version));
     let next = state.catalog.changed(code, changes, is_built_in)?;
-    for class in changes.removed.iter().filter(|_| !changes.deletes_objects) {
+    // The migration checks the hosted classes.
+    let checked = changes.removed.iter().filter(|class| !state.catalog.code.has(class));
+    for class in checked.filter(|_| !changes.deletes_objects) {
         if let count @ 1.. = state.directory.count(class) as u64 {
             return Err(UpgradeError::HasObjects(class.clone(), count));
         }
@@ -123,6 +142,10 @@ pub(super) fn commit(
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code));
+    if at.state.has_store() {
+        // A replica that started from an earlier one would need the old Python and packages.
+        at.checkpoint();
+    }
 
     let changes = std::mem::take(&mut upgrade.migration.changes);
     for class in &changes.removed {
@@ -135,6 +158,13 @@ pub(super) fn commit(
         at.state.directory.rename(old, new);
     }
     upgrade.deferred.retain_mut(|(.., step)| {
+        if let HostedStep::Query(_, query) = step
+            && let Query::Names(parts, _) = &mut **query
+        {
+            for Listed::Class(class, _) | Listed::Object(ObjectName { class, .. }) in parts {
+                *class = at.state.catalog.resolve(class).into();
+            }
+        }
         let call = step.call().map(|call| call.id);
         let Some(object) = step.object_mut() else { return at.state.catalog.has_worker() };
         if changes.removed.contains(&object.class) {

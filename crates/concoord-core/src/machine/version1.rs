@@ -18,6 +18,7 @@ use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::applying::outcome_of;
 use super::catalog::Catalog;
@@ -26,6 +27,7 @@ use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::Sessions;
 use super::state::State;
+use super::tracked::Tracked;
 use super::waits::Waits;
 use super::watches::Watches;
 use crate::classes::Classes;
@@ -58,7 +60,7 @@ pub(super) struct OldState {
 struct OldDirectory {
     ids: BTreeMap<ObjectName, ObjectId>,
     names: BTreeMap<ObjectId, ObjectName>,
-    configured: BTreeSet<ObjectId>,
+    configured: Tracked<ObjectId, ()>,
     last_id: u64,
 }
 
@@ -98,6 +100,32 @@ pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
     let catalog = Arc::make_mut(&mut state.catalog);
     let default = classes.embedded().filter(|it| it.class == catalog.default_class);
     catalog.embedded = default.cloned().collect();
+}
+
+/// Whether the directory must keep the name of an object that has no instance in this process.
+pub(super) fn needs_name(state: &State, id: ObjectId) -> bool {
+    let is_hosted = |name: &ObjectName| state.catalog.code.has(&name.class);
+    !state.has_store() && (id == ObjectId::FIRST || state.directory.name(id).is_none_or(is_hosted))
+}
+
+/// Whether a checkpoint has an effect. The hosted objects must not change during an upgrade.
+pub(super) fn has_checkpoints(state: &State) -> bool {
+    state.upgrade.is_none() && state.catalog.has_worker()
+}
+
+/// Returns a digest of the encoded objects of this process.
+pub(super) fn digest(objects: &EncodedObjects) -> u64 {
+    objects.iter().fold(0, |seed, (id, object)| xxh3_64_with_seed(object, seed ^ id.0))
+}
+
+/// Drops the names of the hosted objects, as far as nobody watches them. The worker has them.
+pub(super) fn drop_hosted_names(state: &mut State) {
+    let hosted = state.directory.iter().filter(|(_, name)| state.catalog.code.has(&name.class));
+    for id in hosted.map(|(id, _)| id).collect::<Vec<_>>() {
+        if state.watches.count(id) == 0 && state.waits.is_idle(id) {
+            state.directory.remove(id);
+        }
+    }
 }
 
 /// Answers a request to create the default object: it exists, so the worker is not asked.
@@ -191,7 +219,8 @@ impl OldState {
                 let deferred = deferred.into_iter().map(|(unfinished, times, step)| {
                     (unfinished, times, step.into_step(default_class))
                 });
-                PendingUpgrade { migration, call, deferred: deferred.collect(), deferred_bytes }
+                let deferred = deferred.collect();
+                PendingUpgrade { migration, call, is_paused: true, deferred, deferred_bytes }
             });
         let catalog =
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };

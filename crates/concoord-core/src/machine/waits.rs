@@ -3,25 +3,28 @@
 //!
 //! The worker stores the same for hosted objects, as part of their state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use concoord_protocol::call::{CallId, SessionId};
 use serde::{Deserialize, Serialize};
 
 use super::directory::ObjectId;
+use super::records::{Kind, Loading, Saving};
+use super::tracked::Tracked;
+use crate::error::RestoreError;
 
 const LAST_CALL: CallId = CallId { session: SessionId(u64::MAX), sequence: u64::MAX };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Waits {
-    parked: BTreeMap<CallId, Parked>,
+    parked: Tracked<CallId, Parked>,
     /// The parked calls of each object.
     by_object: BTreeSet<(ObjectId, CallId)>,
-    timers: BTreeMap<(ObjectId, u64), u64>,
+    timers: Tracked<(ObjectId, u64), u64>,
     /// All timers and deadlines, in the order in which they are due by log time.
     due: BTreeSet<(u64, Due)>,
     /// What each session holds of each object.
-    held: BTreeMap<(SessionId, ObjectId), Held>,
+    held: Tracked<(SessionId, ObjectId), Held>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +93,7 @@ impl Waits {
     }
 
     pub(super) fn hold(&mut self, session: SessionId, object: ObjectId, since: Since) {
-        self.held.entry((session, object)).or_insert(Held { count: 0, since }).count += 1;
+        self.held.get_or_insert_with((session, object), || Held { count: 0, since }).count += 1;
     }
 
     pub(super) fn free(&mut self, session: SessionId, object: ObjectId) {
@@ -138,7 +141,7 @@ impl Waits {
     /// Removes everything that a session holds, and returns the objects.
     pub(super) fn take_held(&mut self, session: SessionId) -> Vec<ObjectId> {
         let all = (session, ObjectId(0))..=(session, ObjectId(u64::MAX));
-        self.held.extract_if(all, |_, _| true).map(|((_, object), _)| object).collect()
+        self.held.extract(all, |_| true).into_iter().map(|((_, object), _)| object).collect()
     }
 
     /// Returns each held object with its holders, and since when each holds it.
@@ -169,10 +172,35 @@ impl Waits {
 
     /// Deletes an object that has no parked calls.
     pub(super) fn remove(&mut self, object: ObjectId) {
-        let timers = self.timers.extract_if((object, 0)..=(object, u64::MAX), |_, _| true);
+        let timers = self.timers.extract((object, 0)..=(object, u64::MAX), |_| true);
         for ((object, timer), at) in timers {
             self.due.remove(&(at, Due::Timer(object, timer)));
         }
-        self.held.retain(|(_, at), _| *at != object);
+        self.held.extract(.., |(_, at)| *at == object);
+    }
+}
+
+/// Checkpoints.
+impl Waits {
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        to.map(Kind::Parked, &mut self.parked);
+        to.map(Kind::Timer, &mut self.timers);
+        to.map(Kind::Held, &mut self.held);
+    }
+
+    pub(super) fn load(from: Loading<'_>) -> Result<Self, RestoreError> {
+        let parked: Tracked<CallId, Parked> = from.map(Kind::Parked)?;
+        let timers: Tracked<(ObjectId, u64), u64> = from.map(Kind::Timer)?;
+        let deadlines =
+            parked.iter().filter_map(|(call, it)| Some((it.until?, Due::Deadline(*call))));
+        let of_timers =
+            timers.iter().map(|((object, timer), at)| (*at, Due::Timer(*object, *timer)));
+        Ok(Self {
+            by_object: parked.iter().map(|(call, parked)| (parked.object, *call)).collect(),
+            due: deadlines.chain(of_timers).collect(),
+            held: from.map(Kind::Held)?,
+            parked,
+            timers,
+        })
     }
 }

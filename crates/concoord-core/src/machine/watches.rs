@@ -1,7 +1,7 @@
 //! Watches: subscriptions to the changes of objects, and the changes that watchers have not taken
 //! yet.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, Caller, SessionId};
@@ -9,6 +9,9 @@ use concoord_protocol::limits::{SESSION_WATCHES_MAX, WATCH_BYTES_MAX, WATCH_CHAN
 use serde::{Deserialize, Serialize};
 
 use super::directory::ObjectId;
+use super::records::{Kind, Loading, Saving};
+use super::tracked::Tracked;
+use crate::error::RestoreError;
 use crate::object::Output;
 
 /// Maximum changes in one reply.
@@ -19,9 +22,9 @@ const TAKEN_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Watches {
-    watched: BTreeMap<ObjectId, Watch>,
+    watched: Tracked<ObjectId, Watch>,
     /// Parked calls of watchers.
-    waiting: BTreeSet<(ObjectId, CallId)>,
+    waiting: Tracked<(ObjectId, CallId), ()>,
     /// The number of watches of each session.
     of_session: BTreeMap<SessionId, usize>,
 }
@@ -58,7 +61,7 @@ impl Watches {
         if !self.add(object, caller) {
             return false;
         }
-        let watch = self.watched.entry(object).or_insert_with(|| Watch {
+        let watch = self.watched.get_or_insert_with(object, || Watch {
             since: now,
             watchers: BTreeMap::new(),
             changes: VecDeque::new(),
@@ -82,7 +85,7 @@ impl Watches {
 
     /// Whether that parked call waits for changes.
     pub(super) fn is_waiting(&self, object: ObjectId, call: CallId) -> bool {
-        self.waiting.contains(&(object, call))
+        self.waiting.contains_key(&(object, call))
     }
 
     /// Returns the changes after a step. The watcher has taken all changes up to it.
@@ -138,29 +141,35 @@ impl Watches {
         if self.of_session.remove(&session).is_none() {
             return Vec::new();
         }
-        let unwatched = self.watched.extract_if(.., |_, watch| {
+        let concerned = self.watched.iter().filter(|(_, watch)| {
+            watch.watchers.keys().any(|caller| caller.session == session)
+                || watch.has_taken_changes()
+        });
+        let mut objects: Vec<ObjectId> = concerned.map(|(object, _)| *object).collect();
+        objects.retain(|object| {
+            let watch = self.watched.get_mut(object).expect("it was just found");
             watch.watchers.retain(|caller, _| caller.session != session);
             watch.trim();
-            watch.watchers.is_empty()
+            watch.watchers.is_empty() && self.watched.remove(object).is_some()
         });
-        unwatched.map(|(object, _)| object).collect()
+        objects
     }
 
     /// Records that a parked call waits for the next change.
     pub(super) fn wait(&mut self, object: ObjectId, call: CallId) {
-        self.waiting.insert((object, call));
+        self.waiting.insert((object, call), ());
     }
 
     /// Removes and returns all calls that wait for a change of that object.
     pub(super) fn take_waiting(&mut self, object: ObjectId) -> Vec<CallId> {
         let last = CallId { session: SessionId(u64::MAX), sequence: u64::MAX };
         let all = (object, CallId::default())..=(object, last);
-        self.waiting.extract_if(all, |_| true).map(|(_, call)| call).collect()
+        self.waiting.extract(all, |_| true).into_iter().map(|((_, call), ())| call).collect()
     }
 
     /// Removes a call. Returns whether it waited for a change.
     pub(super) fn unpark(&mut self, object: ObjectId, call: CallId) -> bool {
-        self.waiting.remove(&(object, call))
+        self.waiting.remove(&(object, call)).is_some()
     }
 
     /// Returns the number of watchers of that object.
@@ -193,7 +202,30 @@ impl Watches {
     }
 }
 
+/// Checkpoints.
+impl Watches {
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        to.map(Kind::Watch, &mut self.watched);
+        to.map(Kind::Watcher, &mut self.waiting);
+    }
+
+    pub(super) fn load(from: Loading<'_>) -> Result<Self, RestoreError> {
+        let watched: Tracked<ObjectId, Watch> = from.map(Kind::Watch)?;
+        let mut of_session = BTreeMap::new();
+        for caller in watched.values().flat_map(|watch| watch.watchers.keys()) {
+            *of_session.entry(caller.session).or_default() += 1;
+        }
+        Ok(Self { watched, waiting: from.map(Kind::Watcher)?, of_session })
+    }
+}
+
 impl Watch {
+    /// Whether [`Watch::trim`] would delete a change.
+    fn has_taken_changes(&self) -> bool {
+        let taken = self.watchers.values().copied().min().unwrap_or(self.since);
+        self.changes.front().is_some_and(|(step, _)| *step <= taken)
+    }
+
     /// Deletes the changes that all watchers have taken.
     fn trim(&mut self) {
         let taken = self.watchers.values().copied().min().unwrap_or(self.since);

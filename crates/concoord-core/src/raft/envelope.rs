@@ -13,7 +13,7 @@ use raft_rs::eraftpb::{
 use serde::{Deserialize, Serialize};
 
 use crate::error::ReplayError;
-use crate::format::durable::{Record, RecordKind, Snapshot};
+use crate::format::durable::{Content, Record, RecordKind, Snapshot};
 use crate::format::entry::EntryText;
 
 /// A message of the consensus library in our own encoding. So its protobuf parser never processes
@@ -56,7 +56,10 @@ struct WireSnapshot {
     voters: Vec<u64>,
     learners: Vec<u64>,
     state: Bytes,
-    object: Option<Bytes>,
+    /// Version 1 has this field. It is empty in each message that is encoded.
+    unused: Option<Bytes>,
+    #[serde(skip)]
+    content: Content,
 }
 
 /// The types of message that are sent between replicas. The position is the number on the wire.
@@ -136,15 +139,15 @@ impl Envelope {
             index: snapshot.index,
             term: snapshot.term,
             state: std::mem::take(&mut snapshot.state),
-            object: snapshot.object.take(),
+            content: std::mem::take(&mut snapshot.content),
         })
     }
 
     /// Adds the state to a snapshot.
-    pub fn put_snapshot(&mut self, state: Bytes, object: Option<Bytes>) {
+    pub fn put_snapshot(&mut self, state: Bytes, content: Content) {
         if let Some(snapshot) = self.snapshot.as_mut() {
             snapshot.state = state;
-            snapshot.object = object;
+            snapshot.content = content;
         }
     }
 
@@ -285,7 +288,8 @@ impl WireSnapshot {
             voters: members.get_voters().to_vec(),
             learners: members.get_learners().to_vec(),
             state: Bytes::new(),
-            object: None,
+            unused: None,
+            content: Content::Nothing,
         }
     }
 

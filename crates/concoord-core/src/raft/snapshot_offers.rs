@@ -66,11 +66,15 @@ impl SnapshotOffers {
         }
     }
 
-    /// Returns the metadata of the snapshot for that peer, if it includes all entries up to
-    /// `index_min`. Otherwise records that the peer needs one.
+    /// Returns the metadata of the snapshot for that peer, if it includes that member and all
+    /// entries up to `index_min`. Otherwise records that the peer needs one.
     pub(super) fn get(&self, peer: u64, index_min: u64) -> Option<Metadata> {
         let offer = self.of(peer);
-        let snapshot = offer.snapshot.as_ref().filter(|(snapshot, _)| snapshot.index >= index_min);
+        let snapshot = offer.snapshot.as_ref().filter(|(snapshot, metadata)| {
+            // The peer would receive all of it, and then refuse it.
+            let ConfState { voters, learners, .. } = metadata.get_metadata().get_conf_state();
+            snapshot.index >= index_min && voters.iter().chain(learners).any(|id| *id == peer)
+        });
         // The library reads its storage through a shared reference, so this is a cell.
         offer.is_wanted.set(offer.is_wanted.get() || snapshot.is_none());
         snapshot.map(|(_, metadata)| metadata.clone())

@@ -10,9 +10,9 @@ use tracing::Level;
 
 use super::Replica;
 use crate::error::{FatalError, RestoreError};
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::{Command, Times, unpack};
-use crate::machine::{Catalog, Effect, Machine};
+use crate::machine::{Catalog, Effect, Machine, TABLE};
 use crate::raft::{Committed, GENESIS};
 use crate::replica::base::{Actions, Base};
 use crate::replica::events::{Action, CodeAction, WorkerAction};
@@ -44,9 +44,9 @@ impl Replica {
             // them to.
             Committed::Entry { data, .. } if data.is_empty() || self.base.is_witness() => {}
             Committed::Entry { index, term, data } => self.apply_entry((index, term), &data)?,
-            Committed::Change { index, change } => {
+            Committed::Change { index, term, change } => {
                 if let Some(change) = change {
-                    self.apply_change(index, change)?;
+                    self.apply_change((index, term), change)?;
                 }
             }
             Committed::Snapshot(snapshot) => {
@@ -64,6 +64,7 @@ impl Replica {
         let (times, commands) =
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
         let old = Arc::clone(self.base.machine.catalog());
+        self.snapshots.applied(commands.len(), data.len());
         self.base.machine.set_times(times);
         let (machine, mut effects) = self.machine_at(index);
         // Timers that are due fire before the commands.
@@ -78,12 +79,11 @@ impl Replica {
         effects.pass_calls();
         let is_checkpoint = effects.is_checkpoint;
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
-            self.snapshots.code_changed(&mut self.base.consensus);
+            self.snapshots.code_changed(index, &mut self.base.capturing(&mut self.actions));
             self.disconnect_if_read_only_changed(&old);
         }
         if is_checkpoint {
-            self.snapshots
-                .apply_checkpoint((index, term), &mut self.base.capturing(&mut self.actions));
+            self.snapshots.checkpoint((index, term), &mut self.base.capturing(&mut self.actions));
         }
         self.upgrades.prepare(self.base.facts(), &mut self.actions);
         self.rejoin_if_skipped_call_ran();
@@ -108,7 +108,11 @@ impl Replica {
         (machine, effects)
     }
 
-    fn apply_change(&mut self, index: u64, change: Change) -> Result<(), FatalError> {
+    fn apply_change(
+        &mut self,
+        (index, term): (u64, u64),
+        change: Change,
+    ) -> Result<(), FatalError> {
         if let Change::RaiseVersion(version) = change {
             self.base.config().member.versions.check(version)?;
             let (machine, mut effects) = self.machine_at(index);
@@ -128,7 +132,9 @@ impl Replica {
             None
         };
         let version = base.view().version;
-        base.machine.apply_change(change);
+        if base.machine.apply_change(index, change) && !base.is_witness() {
+            snapshots.checkpoint_view((index, term), &mut base.capturing(actions));
+        }
         assert!(base.view().version >= version, "the cluster version never decreases");
         if let Some(member) = removed {
             peers.member_removed(member.id);
@@ -149,18 +155,27 @@ impl Replica {
             return Ok(());
         }
         // Only witnesses get snapshots without an object, except for the initial state.
-        if snapshot.object.is_none() && snapshot.index > GENESIS {
+        if snapshot.content == Content::Nothing && snapshot.index > GENESIS {
             return Err(RestoreError::MembershipOnly);
         }
         let old = Arc::clone(base.machine.catalog());
-        let object = base.machine.restore(snapshot)?;
+        base.machine.restore(snapshot)?;
         let Catalog { code, default_class, .. } = &**base.machine.catalog();
         if *code != old.code || !code.is_empty() && *default_class != old.default_class {
             actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
             health.set_loading_code(true);
         }
-        if let Some(object) = object {
-            actions.push(Action::Worker(WorkerAction::Restore(object)));
+        let restore = match &snapshot.content {
+            Content::Nothing => None,
+            Content::Block(block) => Some(WorkerAction::Restore(block.clone())),
+            Content::Tables(view) => {
+                let mut tables = view.tables().clone();
+                tables.remove(TABLE);
+                Some(WorkerAction::Open(tables))
+            }
+        };
+        if let Some(restore) = restore.filter(|_| base.machine.has_worker()) {
+            actions.push(Action::Worker(restore));
             health.begin_restore(snapshot.index, base.now());
         }
         snapshots.installed(snapshot, &mut base.capturing(actions));

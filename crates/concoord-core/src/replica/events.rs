@@ -14,6 +14,7 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
+use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Snapshot};
@@ -49,7 +50,7 @@ pub struct Config {
     pub dead_timeout: Duration,
     /// Whether `dead_timeout` also applies to durable members.
     pub removes_durable: bool,
-    /// Bytes of log after which a durable replica saves a new snapshot.
+    /// Bytes of log on disk after which the state is saved, at the latest.
     pub snapshot_bytes: usize,
     /// How long the disk may take for a write. Beyond it a leader transfers leadership to a replica
     /// with a faster disk.
@@ -114,6 +115,18 @@ pub enum Event {
     /// [checkpoint](crate::format::entry::Command::Checkpoint). The id is that of the snapshot
     /// which the core or the server wanted.
     SetsFound(SnapshotId),
+    /// The worker has ended its part of the checkpoint with this number. These come in order.
+    Changes(u64, SavedChanges),
+    /// So many hosted objects have changed that the next checkpoint is due.
+    CheckpointDue,
+    /// The store has the checkpoint of [`StoreAction::Commit`], which has this index and term.
+    Stored((u64, u64), Summaries),
+    /// The answer to [`StoreAction::OpenView`].
+    View(Snapshot),
+    /// The store can't be read or written. A full disk is not reported: the server tries again.
+    StoreFailed(StoreError),
+    /// The migration in the background for this upgrade has caught up, or failed.
+    Migrated(UpgradeId, Result<(), ExternalError>),
     /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
     Restored(Result<(), ExternalError>),
     /// The migration for this upgrade has succeeded, or failed.
@@ -128,6 +141,17 @@ pub enum Event {
     /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
     /// then returns [`Action::Stop`].
     Leave,
+}
+
+/// The worker's part of a checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SavedChanges {
+    /// The tables of all hosted classes, and what has changed since the last complete checkpoint.
+    Complete(Tables, NamedChanges),
+    /// A large object must be written by the next checkpoint.
+    Incomplete,
+    /// An object can't be written, for this reason.
+    Failed(ExternalError),
 }
 
 /// Output of a replica, in the order in which the server must process it.
@@ -149,6 +173,8 @@ pub enum Action {
     /// Persist this snapshot, and confirm it with [`Event::Saved`]. Then the log that it replaces
     /// may be deleted. Other data may be persisted meanwhile.
     Save(Snapshot),
+    /// Pass this to the store. It works in order, in a thread of its own.
+    Store(StoreAction),
     /// Watch this process, which belongs to that peer, if it runs on the same host. Report its end
     /// with [`Event::PeerDead`].
     WatchProcess(ReplicaId, Process),
@@ -181,6 +207,16 @@ pub enum Action {
     Restart(Vec<Address>, String),
     /// Stop the process: `Ok` if the replica was asked to stop, `Err` if it can't continue.
     Stop(Result<StopReason, FatalError>),
+}
+
+/// A request to the store.
+#[derive(Debug)]
+pub enum StoreAction {
+    /// Write this checkpoint, and confirm it with [`Event::Stored`]. Then the log that it replaces may
+    /// be deleted.
+    Commit(Checkpoint),
+    /// Answer with the last checkpoint, as [`Event::View`].
+    OpenView,
 }
 
 /// Why a replica stops without an error.
@@ -227,6 +263,12 @@ pub enum WorkerAction {
     Snapshot(SnapshotId),
     Checkpoint(SnapshotId, Version),
     Restore(Bytes),
+    /// Continue with the objects in these tables. Like `Restore`, this cancels all earlier requests
+    /// except reads, and [`Event::Restored`] follows.
+    Open(Tables),
+    /// [`Event::Changes`] follows.
+    SaveChanges(u64),
+    Stored(u64),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
@@ -242,10 +284,15 @@ pub enum CodeAction {
     /// [`WorkerAction::Restore`], this cancels all earlier requests except reads.
     /// [`Event::Restored`] follows. The text is the default class. Empty code needs no worker.
     Load(Arc<Code>, String),
-    /// After all earlier requests, copy the objects to a second worker and migrate them there. Without
-    /// a first worker, the second one starts with no objects.
-    /// [`Event::Prepared`] follows. The version is that of the cluster.
-    Prepare(Migration, Version),
+    /// Let a second worker migrate the stored objects into drafts, and again those that later
+    /// checkpoints change. [`Event::Migrated`] follows once few are left.
+    Migrate(Migration),
+    /// No object changes after the last checkpoint. Finish that migration. [`Event::Prepared`]
+    /// follows.
+    Finish,
+    /// Both in one, in version 1: after all earlier requests, copy all objects to a second worker and
+    /// migrate them there.
+    Prepare(Migration),
     /// Replace the worker by the second one, which has this code. Later requests wait until the
     /// migration has succeeded. Unfinished snapshots may be lost.
     Commit(Arc<Code>),

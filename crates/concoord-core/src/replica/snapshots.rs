@@ -1,19 +1,18 @@
-//! Snapshots: when a replica captures its state, and what it does with the result.
+//! Snapshots: how a replica saves its state, and passes it on.
 //!
 //! A snapshot replaces the log up to its index. A replica needs one
-//! - for a peer that needs entries which are no longer in the log,
 //! - on its own disk, if it is durable, so that the log there stays short,
+//! - for a peer that needs entries which are no longer in the log,
 //! - for a client that requested a backup.
 //!
-//! All three share one capture at a time ([`Snapshots::capture`]):
+//! All three are the state in the store. `checkpoints` describes how it gets there. A peer or a
+//! client gets a view of the store, which the server sends as a stream while later checkpoints are
+//! written. `raft::snapshot_offers` describes the transfer to a peer.
 //!
-//! 1. The replica copies sessions, members and built-in objects at the index that it has applied.
-//! 2. A worker writes the hosted objects from a forked process, so that calls continue. Results of
-//!    calls that it ran before the fork arrive later; they are recorded in the copy as well.
-//! 3. The finished snapshot goes to the disk, to the clients, and to peers that lag.
-//!    `raft::snapshot_offers` describes the transfer to a peer.
+//! A peer gets the last checkpoint and the log after it, so that needs no quorum. It waits for a
+//! newer one only if the members or the code have changed since.
 //!
-//! `checkpoints` describes what differs for a state that contains Python sets.
+//! `version1` has what a cluster of that version does instead.
 //!
 //! # States that can't be saved
 //!
@@ -31,25 +30,31 @@
 //! - `backup.txt`: a backup, and a cluster that starts from it
 
 mod checkpoints;
+mod digests;
+mod version1;
 mod witness_log;
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{Answer, SnapshotId, SnapshotMetadata};
-use concoord_protocol::view::{Change, Member, View};
+use concoord_protocol::message::{Answer, SnapshotMetadata};
+use concoord_protocol::view::{Change, Member, ReplicaId, View};
+use concoord_store::Summaries;
 use tracing::Level;
 
+use self::checkpoints::Checkpoints;
+use self::digests::Digests;
+use self::version1::Blocks;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
-use crate::format::durable::{Persist, Record, Snapshot};
+use crate::format::durable::{Content, Persist, Record, Snapshot};
+use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
-use crate::machine::{CapturedState, State};
-use crate::raft::{Audience, Consensus, SnapshotPosition};
-use crate::replica::base::Capturing;
-use crate::replica::events::{Action, Config, WorkerAction};
+use crate::machine::StepResult;
+use crate::raft::{Audience, SnapshotPosition};
+use crate::replica::base::{Actions, Capturing, Facts};
+use crate::replica::events::{Action, Config, SavedChanges, StoreAction};
 
 /// Maximum concurrent backups. Further clients must try again.
 const BACKUPS_MAX: usize = 8;
@@ -60,20 +65,26 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The longest such pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// How long a peer waits for a new snapshot before it gets the last one and a longer log.
+const FALLBACK_AFTER: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    capture: Option<Capture>,
+    checkpoints: Checkpoints,
+    digests: Digests,
+    /// The sizes and digests of the tables at the last stored checkpoint.
+    summaries: Summaries,
+    blocks: Blocks,
     schedule: SaveSchedule,
     backups: Vec<Backup>,
-    checkpoints: Checkpoints,
-    /// The last finished snapshot, or the one that this replica started from. A peer gets it if no
-    /// newer one is ready in time. `None` after this replica continued alone: the log doesn't
-    /// contain that change of the members.
-    fallback: Option<(SnapshotPosition, Snapshot)>,
     /// Since when a peer has waited for a snapshot.
     peer_waits_since: Option<Duration>,
-    /// Whether an upgrade was committed since the last capture began.
-    is_code_outdated: bool,
+    /// A snapshot should include this entry, the last one that added a member or changed the code.
+    preferred_index: u64,
+    /// A snapshot must include this entry: this replica has continued alone before it.
+    required_index: u64,
+    /// Whether the store is opening a view.
+    is_opening: bool,
     failure: Option<Failure>,
     witness_log: WitnessLog,
 }
@@ -85,19 +96,7 @@ struct Failure {
     pause: Duration,
 }
 
-/// A snapshot whose hosted objects the worker is writing.
-struct Capture {
-    /// The number of the request to the worker.
-    number: u64,
-    position: SnapshotPosition,
-    state: CapturedState,
-    /// Whether it is also for the disk of this replica.
-    save: bool,
-    /// Whether it replaces snapshots with outdated code.
-    has_new_code: bool,
-}
-
-/// When a durable replica writes its state to disk.
+/// When a durable replica writes a snapshot file: a witness, or any in version 1.
 #[derive(Default)]
 struct SaveSchedule {
     /// Bytes of log that were written since the last snapshot.
@@ -115,23 +114,23 @@ struct Backup {
     index: u64,
 }
 
-#[derive(Default)]
-struct Checkpoints {
-    /// The worker has reported that the state contains sets.
-    has_sets: bool,
-    /// A checkpoint is needed, and when it was last proposed.
-    is_wanted: bool,
-    proposed: Option<Duration>,
-    renewed: Option<Duration>,
-}
-
 impl SaveSchedule {
     fn saved(&mut self, snapshot_bytes: usize) {
         self.log_bytes = 0;
         self.state_bytes = snapshot_bytes;
     }
+
+    /// Whether a durable replica has logged enough, or has another reason.
+    fn is_due(&self, has_reason: bool, parts: &Capturing<'_>) -> bool {
+        // Before it is a member, its state is worth nothing.
+        parts.config.member.durable
+            && parts.phase.has_joined()
+            && (self.log_bytes >= self.due_bytes || has_reason)
+            && !self.is_saving
+    }
 }
 
+/// Where the state comes from.
 impl Snapshots {
     /// `due_bytes`: how much a durable replica logs before it writes the first snapshot.
     pub(crate) fn new(due_bytes: usize) -> Self {
@@ -146,29 +145,10 @@ impl Snapshots {
         self.schedule.due_bytes = self.schedule.due_bytes.max(snapshot_bytes);
     }
 
-    /// Discards the capture that is under way: its state is no longer that of this replica.
-    pub(crate) fn discard(&mut self) {
-        if let Some(capture) = self.capture.take() {
-            self.schedule.is_saving &= !capture.save;
-            self.is_code_outdated |= capture.has_new_code;
-        }
-    }
-
-    /// The copy of the state, if the worker ran the call of that number before the capture.
-    pub(crate) fn captured_state_before(&mut self, number: u64) -> Option<&mut State> {
-        let capture = self.capture.as_mut().filter(|capture| number < capture.number)?;
-        Some(&mut capture.state.state)
-    }
-
-    /// A client waits for a backup that contains this entry.
-    pub(crate) fn request_backup(&mut self, connection: ConnectionId, index: u64) {
-        if !self.backups.iter().any(|backup| backup.connection == connection) {
-            self.backups.push(Backup { connection, index });
-        }
-    }
-
-    pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
-        self.backups.retain(|backup| backup.connection != connection);
+    /// The replica has applied the log that it found on its disk.
+    pub(crate) fn replayed(&mut self, parts: &mut Capturing<'_>) {
+        self.discard();
+        self.keep_log(parts);
     }
 
     /// These records and this snapshot are being written to disk.
@@ -177,15 +157,29 @@ impl Snapshots {
         if let Some(snapshot) = &persist.snapshot {
             self.schedule.saved(snapshot.size());
             self.schedule.due_bytes = config.snapshot_bytes.max(snapshot.size());
+            if matches!(snapshot.content, Content::Tables(_)) {
+                self.checkpoints.installs(persist.number);
+            }
         }
+    }
+
+    /// All writes up to that number are persisted.
+    pub(crate) fn persisted(&mut self, number: u64) {
+        self.checkpoints.persisted(number);
     }
 
     /// This replica continues from that snapshot.
     pub(crate) fn installed(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
         let position = SnapshotPosition::of(snapshot, parts.view());
-        self.set_fallback(Some((position, snapshot.clone())), parts);
+        let block = (!parts.machine.state().has_store()).then(|| (position, snapshot.clone()));
+        self.set_fallback(block, parts);
         self.discard();
-        self.failure = None;
+        self.checkpoints.restart(snapshot, parts.config.member.durable);
+        if let Content::Tables(view) = &snapshot.content {
+            self.summaries = view.summaries();
+        }
+        (self.preferred_index, self.required_index, self.failure) = (0, 0, None);
+        self.keep_log(parts);
     }
 
     /// A witness continues from that membership-only snapshot, from the leader or from the disk.
@@ -202,23 +196,142 @@ impl Snapshots {
         self.witness_log.record(index, change, me);
     }
 
-    /// This replica continues alone. The log does not contain this change, so a replica that
-    /// started from an earlier snapshot would miss it.
-    pub(crate) fn went_solo(&mut self, parts: &mut Capturing<'_>) {
+    /// This replica continues alone after that entry. The log does not contain this change, so a
+    /// replica that started from an earlier snapshot would miss it.
+    pub(crate) fn went_solo(&mut self, index: u64, parts: &mut Capturing<'_>) {
+        self.required_index = index + 1;
         self.set_fallback(None, parts);
         self.discard();
+        self.keep_log(parts);
     }
 
-    /// An upgrade is committed. Replaces the snapshot on disk and the fallback snapshot: a replica
-    /// that starts from one of them would need the old Python and the old packages.
-    pub(crate) fn code_changed(&mut self, consensus: &mut Consensus) {
-        // The old worker may be killed before it has written its objects.
-        if self.capture.is_some() {
-            self.discard();
-            consensus.abandon_snapshot();
+    /// The entry at that index has committed an upgrade. A replica that starts from an earlier
+    /// snapshot needs the old Python and the old packages.
+    pub(crate) fn code_changed(&mut self, index: u64, parts: &mut Capturing<'_>) {
+        (self.preferred_index, self.failure) = (index, None);
+        self.replace_blocks(parts.consensus);
+    }
+
+    /// Keeps the log after the snapshot that a peer would get.
+    fn keep_log(&self, parts: &mut Capturing<'_>) {
+        if parts.machine.state().has_store() {
+            parts.consensus.keep_after(self.checkpoints.indexes().next());
+        } else {
+            self.keep_fallback_log(parts);
         }
-        self.is_code_outdated = true;
-        self.failure = None;
+    }
+}
+
+/// Checkpoints.
+impl Snapshots {
+    /// Counts an applied entry with so many commands and bytes.
+    pub(crate) const fn applied(&mut self, commands: usize, bytes: usize) {
+        self.checkpoints.count(commands, bytes);
+    }
+
+    /// Returns a checkpoint to propose, if one is needed.
+    pub(crate) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
+        if facts.machine.state().has_store() {
+            self.checkpoints.propose(facts)
+        } else {
+            self.propose_reload(facts.machine, facts.now())
+        }
+    }
+
+    /// Begins the checkpoint after the entry with that index and term.
+    pub(crate) fn checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
+        if !parts.machine.state().has_store() {
+            return self.reload(at, parts);
+        }
+        self.checkpoints.begin(at, parts);
+        self.keep_log(parts);
+    }
+
+    /// Begins the checkpoint after an entry that has added a member or raised the version.
+    pub(crate) fn checkpoint_view(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
+        self.preferred_index = at.0;
+        self.set_fallback(None, parts);
+        self.discard();
+        self.checkpoint(at, parts);
+    }
+
+    /// Adds the result of the step with that number to the snapshots after it.
+    pub(crate) fn record(&mut self, number: u64, result: &StepResult) {
+        self.checkpoints.record(number, result);
+        self.blocks.record(number, result);
+    }
+
+    /// The worker has many changed objects.
+    pub(crate) fn worker_is_due(&mut self, facts: Facts<'_>) {
+        self.checkpoints.worker_is_due(facts);
+    }
+
+    /// The worker has ended its part of the checkpoint with that number.
+    pub(crate) fn handle_changes(
+        &mut self,
+        number: u64,
+        saved: SavedChanges,
+        parts: &mut Capturing<'_>,
+    ) {
+        match saved {
+            SavedChanges::Complete(tables, changes) => {
+                self.set_failure(None, parts);
+                self.checkpoints.complete(number, tables, changes);
+            }
+            SavedChanges::Incomplete => {
+                self.checkpoints.abandon(number);
+                self.checkpoints.want(parts.machine.state().last_checkpoint);
+            }
+            SavedChanges::Failed(reason) => {
+                self.checkpoints.abandon(number);
+                self.set_failure(Some(&reason), parts);
+                self.refuse_backups(&reason, parts);
+                parts.actions.note(Level::ERROR, format!("the state can't be saved: {reason}"));
+            }
+        }
+    }
+
+    /// The store has written a checkpoint. Returns whether it belongs to the present state.
+    pub(crate) fn handle_stored(
+        &mut self,
+        summaries: Summaries,
+        parts: &mut Capturing<'_>,
+    ) -> bool {
+        // An offer that no peer has taken would keep the store from reusing space.
+        parts.consensus.abandon_snapshot();
+        let is_current = self.checkpoints.written(parts);
+        if is_current {
+            self.summaries = summaries;
+            self.keep_log(parts);
+        }
+        is_current
+    }
+
+    /// The store of a member had that digest at a checkpoint. Returns whether this proves that the
+    /// store of this replica is wrong.
+    pub(crate) fn handle_digest(
+        &mut self,
+        of: ReplicaId,
+        digest: ((u64, u64), u64),
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> bool {
+        self.digests.record(of, digest, facts, actions)
+    }
+
+    /// Sends the digest of the store to the other members, if that is due.
+    pub(crate) fn report_digest(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        self.digests.report(facts, actions);
+    }
+
+    /// Returns the sizes of the tables at the last stored checkpoint.
+    pub(crate) const fn summaries(&self) -> &Summaries {
+        &self.summaries
+    }
+
+    /// Whether the store lags so far that the replica must take no further calls.
+    pub(crate) fn is_full(&self) -> bool {
+        self.checkpoints.is_full()
     }
 
     /// Returns why the worker could not write its objects, if its last attempt has failed.
@@ -231,147 +344,12 @@ impl Snapshots {
         self.failure.as_ref().is_some_and(|failure| now < failure.at + failure.pause)
     }
 
-    /// Starts a snapshot if a peer, the disk or a client needs one. `is_valid`: this replica has
-    /// the same state as the others, as far as it knows. A diverged state must not spread.
-    pub(crate) fn turn(&mut self, is_valid: bool, parts: &mut Capturing<'_>) {
-        if parts.config.member.witness {
-            let is_due = self.is_save_due(parts);
-            if let Some(snapshot) = self.witness_log.shorten(is_due, parts.consensus) {
-                self.schedule.saved(snapshot.size());
-                self.schedule.is_saving = true;
-                parts.actions.push(Action::Save(snapshot));
-            }
-            return;
-        }
-        // A witness needs only the members, which are ready at once.
-        if parts.consensus.take_snapshot_request(Audience::Witnesses) {
-            let position = parts.consensus.position();
-            let snapshot = Snapshot {
-                index: position.index,
-                term: position.term,
-                state: witness_log::encode(parts.view()),
-                object: None,
-            };
-            parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
-        }
-        let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
-        // During an upgrade, snapshots for the disk and for backups wait. A peer still gets one,
-        // since the quorum may need that peer.
-        let is_outdated = self.is_code_outdated && !self.schedule.is_saving;
-        // A backup does not wait for the pause after a failure: its client gets the reason.
-        let is_pausing = self.is_pausing(parts.clock.now());
-        let is_due = is_outdated || self.is_save_due(parts) || self.failure.is_some();
-        let is_wanted = is_due && !is_pausing || !self.backups.is_empty();
-        let is_needed =
-            has_peer_asked && !is_pausing || is_wanted && parts.machine.pending_upgrade().is_none();
-        // The last worker of a cluster may still owe results, which no snapshot of it would add.
-        let is_complete = parts.machine.has_worker() || parts.machine.steps().count() == 0;
-        if is_needed && is_valid && is_complete && self.capture.is_none() {
-            // With sets, all replicas must capture the state at the same index.
-            if self.has_sets(parts.machine) {
-                self.checkpoints.is_wanted = true;
-            } else {
-                self.capture(parts);
-            }
-        }
-        if has_peer_asked {
-            self.offer_fallback(parts);
-        }
-    }
-
-    /// Whether a durable replica has logged enough to write its state.
-    fn is_save_due(&self, parts: &Capturing<'_>) -> bool {
-        // Before it is a member, its state is worth nothing.
-        parts.config.member.durable
-            && parts.phase.has_joined()
-            && (self.schedule.log_bytes >= self.schedule.due_bytes || self.is_code_outdated)
-            && !self.schedule.is_saving
-    }
-
-    /// Captures the state after the last applied entry.
-    fn capture(&mut self, parts: &mut Capturing<'_>) {
-        debug_assert!(self.capture.is_none(), "there is one capture at a time");
-        let save = self.is_save_due(parts);
-        let has_new_code = self.capture_started(save, parts);
-        let position = parts.consensus.begin_snapshot();
-        let state = parts.machine.capture();
-        if parts.machine.has_worker() {
-            let number = parts.machine.next_number();
-            self.capture = Some(Capture { number, position, state, save, has_new_code });
-            parts.actions.push(Action::Worker(WorkerAction::Snapshot(SnapshotId::Core(number))));
-        } else {
-            // An empty object, and not none: that would be the snapshot of a witness.
-            self.finish(
-                Capture { number: 0, position, state, save, has_new_code },
-                Bytes::new(),
-                parts,
-            );
-        }
-    }
-
-    /// `save`: the capture is also for the disk. Returns [`Capture::has_new_code`].
-    fn capture_started(&mut self, save: bool, parts: &Capturing<'_>) -> bool {
-        self.schedule.is_saving |= save;
-        (save || !parts.config.member.durable) && std::mem::take(&mut self.is_code_outdated)
-    }
-
-    /// The worker has written its objects, or failed to. The server may have requested that itself.
-    pub(crate) fn handle_worker_snapshot(
-        &mut self,
-        id: SnapshotId,
-        result: Result<Bytes, ExternalError>,
-        parts: &mut Capturing<'_>,
-    ) {
+    /// Records why the worker could not write its objects, or that it could.
+    fn set_failure(&mut self, reason: Option<&ExternalError>, parts: &Capturing<'_>) {
         let last_pause = self.failure.take().map(|failure| failure.pause);
-        if let Err(reason) = &result {
-            let pause = last_pause.map_or(RETRY_PAUSE, |pause| RETRY_PAUSE_MAX.min(2 * pause));
-            self.failure = Some(Failure { reason: reason.clone(), at: parts.clock.now(), pause });
-        }
-        // The capture may have been discarded, and another one begun since.
-        let capture = self.capture.take_if(|capture| id == SnapshotId::Core(capture.number));
-        let Some(capture) = capture else { return };
-        match result {
-            Ok(object) => self.finish(capture, object, parts),
-            Err(reason) => {
-                parts.consensus.abandon_snapshot();
-                for Backup { connection, .. } in self.backups.drain(..) {
-                    let text = format!("no snapshot of the object: {reason}");
-                    parts.actions.answer(connection, Answer::NoBackup(text));
-                }
-                if capture.save {
-                    self.handle_saved(capture.position.index, Err(reason), parts);
-                } else {
-                    parts
-                        .actions
-                        .note(Level::ERROR, format!("no snapshot of the object: {reason}"));
-                }
-            }
-        }
-    }
-
-    /// Gives the snapshot to the disk, to clients and to peers.
-    fn finish(&mut self, capture: Capture, object: Bytes, parts: &mut Capturing<'_>) {
-        let Capture { position, state, save, .. } = capture;
-        debug_assert!(
-            self.fallback.as_ref().is_none_or(|(last, _)| last.index <= position.index),
-            "a new snapshot is not older than the last one"
-        );
-        let snapshot = Snapshot {
-            index: position.index,
-            term: position.term,
-            state: state.encode(),
-            object: Some(object),
-        };
-        if save {
-            self.schedule.saved(snapshot.size());
-            parts.actions.push(Action::Save(snapshot.clone()));
-        }
-        // A cluster that starts from a backup must not resume an upgrade.
-        if state.state.upgrade.is_none() {
-            self.send_backups(&snapshot, parts);
-        }
-        self.set_fallback(Some((position.clone(), snapshot.clone())), parts);
-        self.offer(position, snapshot, parts);
+        let pause = last_pause.map_or(RETRY_PAUSE, |pause| RETRY_PAUSE_MAX.min(2 * pause));
+        let at = parts.clock.now();
+        self.failure = reason.map(|reason| Failure { reason: reason.clone(), at, pause });
     }
 
     /// The disk has the snapshot at that index, or can't store it.
@@ -396,10 +374,122 @@ impl Snapshots {
             }
         }
     }
+}
+
+/// Peers and backups.
+impl Snapshots {
+    /// A client waits for a backup that contains this entry.
+    pub(crate) fn request_backup(&mut self, connection: ConnectionId, index: u64) {
+        if !self.backups.iter().any(|backup| backup.connection == connection) {
+            self.backups.push(Backup { connection, index });
+        }
+    }
+
+    pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
+        self.backups.retain(|backup| backup.connection != connection);
+    }
+
+    /// Starts a snapshot if a peer, the disk or a client needs one. `is_valid`: this replica has
+    /// the same state as the others, as far as it knows. A diverged state must not spread.
+    pub(crate) fn turn(&mut self, is_valid: bool, parts: &mut Capturing<'_>) {
+        if parts.config.member.witness {
+            let is_due = self.schedule.is_due(false, parts);
+            if let Some(snapshot) = self.witness_log.shorten(is_due, parts.consensus) {
+                self.schedule.saved(snapshot.size());
+                self.schedule.is_saving = true;
+                parts.actions.push(Action::Save(snapshot));
+            }
+            return;
+        }
+        // A witness needs only the members, which are ready at once.
+        if parts.consensus.take_snapshot_request(Audience::Witnesses) {
+            let position = parts.consensus.position();
+            let snapshot = Snapshot {
+                index: position.index,
+                term: position.term,
+                state: witness_log::encode(parts.view()),
+                content: Content::Nothing,
+            };
+            parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
+        }
+        let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
+        if !parts.machine.state().has_store() {
+            return self.turn_blocks(has_peer_asked, is_valid, parts);
+        }
+        self.checkpoints.turn(parts);
+        if is_valid && parts.phase.has_joined() {
+            self.prepare_view(has_peer_asked, parts);
+        }
+    }
+
+    /// Opens a view of the store if that has what a peer or a client needs. Otherwise requests a
+    /// checkpoint.
+    fn prepare_view(&mut self, has_peer_asked: bool, parts: &mut Capturing<'_>) {
+        let stored = self.checkpoints.stored();
+        // A backup does not wait for the pause after a failure: its client gets the reason.
+        let is_pausing = self.is_pausing(parts.clock.now());
+        if self.failure.is_some() && !is_pausing {
+            self.checkpoints.want(parts.machine.state().last_checkpoint);
+        }
+        let mut opens = false;
+        if let Some(index) = self.backups.iter().map(|backup| backup.index).min() {
+            opens = stored >= Some(index);
+            if !parts.machine.state().is_paused() {
+                self.checkpoints.want(index);
+            }
+        }
+        if has_peer_asked {
+            let is_patient = !self.has_peer_waited(parts);
+            let usable = stored.filter(|index| self.is_usable(*index, parts));
+            opens |= usable.is_some_and(|index| index >= self.preferred_index || !is_patient);
+            if !is_pausing {
+                let after_stored = stored.filter(|_| usable.is_none()).map_or(0, |index| index + 1);
+                self.checkpoints
+                    .want(after_stored.max(self.preferred_index).max(self.required_index));
+            }
+        }
+        if opens && !std::mem::replace(&mut self.is_opening, true) {
+            parts.actions.push(Action::Store(StoreAction::OpenView));
+        }
+    }
+
+    /// Whether a peer can continue from the checkpoint at that index.
+    fn is_usable(&self, index: u64, parts: &Capturing<'_>) -> bool {
+        index >= self.required_index && parts.consensus.has_log_after(index)
+    }
+
+    /// A peer asks for a snapshot. Returns whether it has waited too long for a new one.
+    fn has_peer_waited(&mut self, parts: &Capturing<'_>) -> bool {
+        let now = parts.clock.now();
+        now >= *self.peer_waits_since.get_or_insert(now) + FALLBACK_AFTER
+    }
+
+    /// The store has opened a view. Gives it to the clients and the peers that wait.
+    pub(crate) fn handle_view(&mut self, snapshot: Snapshot, parts: &mut Capturing<'_>) {
+        self.is_opening = false;
+        let summary = snapshot.summary().expect("this replica has encoded the state");
+        // The calls that wait for an upgrade would be lost in a backup.
+        if summary.is_paused {
+            for backup in &mut self.backups {
+                backup.index = backup.index.max(snapshot.index + 1);
+            }
+        }
+        self.send_backups(&snapshot, parts);
+        if self.peer_waits_since.is_some() && self.is_usable(snapshot.index, parts) {
+            self.offer(SnapshotPosition::of(&snapshot, &summary.view), snapshot, parts);
+        }
+    }
 
     fn offer(&mut self, position: SnapshotPosition, snapshot: Snapshot, parts: &mut Capturing<'_>) {
         self.peer_waits_since = None;
         parts.consensus.offer_snapshot(Audience::Replicas, position, snapshot);
+    }
+
+    fn refuse_backups(&mut self, reason: &ExternalError, parts: &mut Capturing<'_>) {
+        for Backup { connection, .. } in self.backups.drain(..) {
+            let text = format!("no snapshot of the object: {reason}");
+            parts.actions.answer(connection, Answer::NoBackup(text));
+        }
     }
 
     /// Sends the snapshot to the clients whose backup it satisfies.

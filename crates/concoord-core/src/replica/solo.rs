@@ -146,7 +146,7 @@ impl Replica {
         );
         self.membership.went_solo(self.base.view());
         self.base.machine.replace_view(view);
-        self.snapshots.went_solo(&mut self.base.capturing(&mut self.actions));
+        self.snapshots.went_solo(self.applied_index, &mut self.base.capturing(&mut self.actions));
         self.view_changed();
     }
 }

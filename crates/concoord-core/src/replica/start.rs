@@ -4,11 +4,11 @@ use concoord_protocol::view::{Cause, Member};
 
 use super::Replica;
 use crate::error::FatalError;
-use crate::format::durable::{Recovered, Snapshot};
+use crate::format::durable::{Content, Recovered, Snapshot};
 use crate::machine::Hosting;
-use crate::raft::{Consensus, GENESIS, Random, Recovery, Replayed, SnapshotPosition};
+use crate::raft::{Consensus, GENESIS, Random, Recovery, Replayed};
 use crate::replica::base::Phase;
-use crate::replica::events::{Action, Config};
+use crate::replica::events::{Action, CodeAction, Config};
 
 impl Replica {
     /// Creates a durable replica after a restart, from the data that it has persisted.
@@ -32,8 +32,8 @@ impl Replica {
                 Replayed::Solo(view) => {
                     if view.recovery_epoch > this.base.view().recovery_epoch {
                         this.base.machine.replace_view(view);
-                        this.snapshots
-                            .set_fallback(None, &mut this.base.capturing(&mut this.actions));
+                        let parts = &mut this.base.capturing(&mut this.actions);
+                        this.snapshots.went_solo(this.applied_index, parts);
                     }
                 }
             }
@@ -48,10 +48,9 @@ impl Replica {
         if base.is_witness() {
             base.consensus.become_witness();
         }
-        this.snapshots.keep_log(&mut base.capturing(&mut this.actions));
+        this.snapshots.replayed(&mut base.capturing(&mut this.actions));
         // Clients and peers of the time before the restart don't need these actions any more.
         this.actions.keep_for_worker();
-        this.snapshots.discard();
         base.set_phase(Phase::Joined);
         this.peers.restarted(base.config());
         this.view_changed();
@@ -67,17 +66,20 @@ impl Replica {
         }
         // Index and term after which the log starts.
         let mut start = (GENESIS, GENESIS);
-        let mut object = None;
+        let backup = self.base.take_backup();
         // Start from a backup: keep its objects and sessions, but not its members.
-        if let Some(backup) = self.base.take_backup() {
+        if let Some(backup) = &backup {
             let own = self.base.view().clone();
-            if let Err(error) = self.restore(&backup) {
+            if let Err(error) = self.restore(backup) {
                 self.stop(Err(error.into()));
                 return;
             }
+            if self.base.machine.pending_upgrade().is_some() {
+                self.actions.push(CodeAction::Abort.into());
+            }
             self.base.machine.continue_backup(own, self.base.clock.wall_ms());
             start = (backup.index, backup.term);
-            object = backup.object;
+            self.upgrades.snapshot_installed(self.base.facts(), &mut self.actions);
         }
         let base = &mut self.base;
         let founders = Some(base.config().founders.clone()).filter(|it| !it.is_empty());
@@ -89,11 +91,12 @@ impl Replica {
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
         self.applied_index = start.0;
         // No entry contains this state, so replicas that join need it as a snapshot.
-        let state = base.machine.capture().encode();
-        let first = Snapshot { index: start.0, term: start.1, state, object };
-        let position = SnapshotPosition::of(&first, base.view());
-        self.snapshots
-            .set_fallback(Some((position, first.clone())), &mut base.capturing(&mut self.actions));
+        let with_tables = backup.as_ref().filter(|it| matches!(it.content, Content::Tables(_)));
+        let state = with_tables
+            .map_or_else(|| base.machine.capture().encode(), |backup| base.machine.rebase(backup));
+        let content = backup.map(|backup| backup.content).unwrap_or_default();
+        let first = Snapshot { index: start.0, term: start.1, state, content };
+        self.snapshots.installed(&first, &mut base.capturing(&mut self.actions));
         if let Some(persist) = base.consensus.persist_initial_snapshot(first) {
             self.persist(persist);
         }

@@ -7,6 +7,7 @@ use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
+use concoord_store::Summaries;
 
 use super::Replica;
 use crate::replica::base::Base;
@@ -113,6 +114,12 @@ impl Replica {
     #[must_use]
     pub fn snapshot_failure(&self) -> Option<&ExternalError> {
         self.snapshots.failure()
+    }
+
+    /// Returns the sizes of the tables in the store at its last checkpoint.
+    #[must_use]
+    pub const fn store_summaries(&self) -> &Summaries {
+        self.snapshots.summaries()
     }
 
     /// Returns the last step up to which the worker has run all steps.

@@ -39,14 +39,10 @@ impl Replica {
     }
 
     fn advance(&mut self) {
-        if let Some(checkpoint) =
-            self.snapshots.propose_checkpoint(&self.base.machine, self.base.now())
-        {
-            self.requests.enqueue(checkpoint);
-        }
         // Repeat if there is a new leader: all requests are then queued again.
         loop {
             let has_capacity = !self.health.is_worker_full(self.base.facts())
+                && !self.snapshots.is_full()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
             let capacity = if has_capacity { Capacity::Any } else { Capacity::Skips };
             let parts = &mut self.base.proposing(&mut self.actions);
@@ -93,6 +89,10 @@ impl Replica {
         let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
         let is_valid = !is_rejoining && !self.health.has_diverged();
         self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
+        if let Some(checkpoint) = self.snapshots.propose(self.base.facts()) {
+            self.requests.enqueue(checkpoint);
+            return self.advance();
+        }
         self.health.report_serving(self.base.facts(), &mut self.actions);
     }
 

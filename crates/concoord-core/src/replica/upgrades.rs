@@ -13,33 +13,37 @@
 //! one operation on an object: a call, a timer that fires, or the end of a session.
 //!
 //! 1. An operator calls [`Upgrade`](concoord_protocol::operation::Operation::Upgrade) with the new
-//!    code. Once the call is applied, the upgrade is *pending*. Replicas still apply entries, but the
-//!    state machine queues (*defers*) all steps of hosted objects. Reads of these objects wait, too.
+//!    code. Once the call is applied, the upgrade is *pending*, and calls continue.
+//! 2. On each replica, a second worker migrates the stored objects into drafts, and again those that
+//!    later checkpoints change. The replica reports to the leader when few are left.
+//! 3. The leader proposes [`Command::PauseForUpgrade`], which is a checkpoint. From then on the state
+//!    machine queues (*defers*) all steps of hosted objects. Reads of these objects wait, too.
 //!    Built-in objects and sessions continue.
-//! 2. Each replica prepares: it copies its hosted objects to a second worker, which migrates them
-//!    to the new code. The replica resends the result to the leader until the upgrade ends.
-//! 3. The leader proposes its decision as [`Command::EndUpgrade`]. A commit needs a successful
-//!    migration on all reachable members, including learners that have the state, and on a majority
-//!    of the voters. Witnesses count in neither condition. The leader aborts if a migration fails
-//!    or times out, or if too few voters are reachable.
-//! 4. At a commit, the second worker replaces the first one. At an abort, the second worker is
-//!    killed. In both cases the deferred steps then run.
+//! 4. Each replica prepares: it migrates the objects that are left, and reports again. It resends
+//!    its reports until the upgrade ends.
+//! 5. The leader proposes its decision as [`Command::EndUpgrade`]. The pause and the commit each need
+//!    a success on all reachable members, including learners that have the state, and on a majority
+//!    of the voters. Witnesses count in neither condition. The leader aborts if a migration fails,
+//!    if the pause takes too long, or if too few voters are reachable.
+//! 6. At a commit, the second worker replaces the first one, and the next checkpoint makes the drafts
+//!    the state. At an abort, both are dropped. In both cases the deferred steps then run.
+//!
+//! In version 1, and if the code stays the same, the pause begins at once.
 //!
 //! # Classes
 //!
-//! The same steps add, rename and remove classes. The first worker renames and drops objects while
-//! it writes its copy, and the state machine changes its catalog at the commit. Deferred calls then
-//! get the new name of their class, or are refused if it has gone. To prepare for an embedded class,
-//! a replica checks that its program has it.
+//! The same steps add, rename and remove classes. Objects are migrated only if a file or a package
+//! has changed, or their class is renamed. The state machine changes its catalog at the commit.
+//! Deferred calls then get the new name of their class, or are refused if it has gone. To prepare for
+//! an embedded class, a replica checks that its program has it.
 //!
 //! # Invariants
 //!
-//! - The hosted objects don't change while an upgrade is pending. So all replicas migrate the same
-//!   state, even at different times. The state machine ignores checkpoints meanwhile: a checkpoint
-//!   reloads the objects, which reorders Python sets.
+//! - The migration of an object depends only on its last record and on the upgrade. The records don't
+//!   change during the pause. So all replicas get the same result, even at different times.
 //! - The pending upgrade and its deferred steps are replicated state. A replica that restarts, or
 //!   installs a snapshot, continues at step 2.
-//! - A migration changes only a copy, so an abort has nothing to undo.
+//! - A migration changes only drafts, so an abort has nothing to undo.
 //!
 //! # Failures
 //!
@@ -75,39 +79,54 @@ pub(crate) struct Upgrades {
     preparation: Option<Preparation>,
 }
 
-/// The first phase of the pending upgrade, as this replica sees it.
+/// The two parts of a migration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Background,
+    Pause,
+}
+
+/// A stage of the pending upgrade, as this replica sees it.
 struct Preparation {
     id: UpgradeId,
+    stage: Stage,
     /// The local time after which this replica aborts the upgrade, if it leads. The timeout counts
-    /// from the start of this replica's own migration.
+    /// from when it has applied the pause.
     deadline: Duration,
-    /// The results of the migration: this replica's own, and those that its peers have reported.
+    /// The results of the stage: this replica's own, and those that its peers have reported.
     results: BTreeMap<ReplicaId, Result<(), ExternalError>>,
 }
 
 impl Upgrades {
-    /// Starts the migration if an upgrade has begun. Call it after each entry and each snapshot.
+    /// Starts the next stage of the migration, if there is one. Call it after each entry and each
+    /// snapshot.
     pub(crate) fn prepare(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let Some(migration) = facts.machine.pending_upgrade() else {
             self.preparation = None;
             return;
         };
-        let id = migration.id;
-        if self.preparation.as_ref().is_none_or(|preparation| preparation.id != id) {
-            let deadline = facts.now().saturating_add(migration.timeout);
-            let mut results = BTreeMap::new();
-            match check_registered(&migration.changes.embedded, facts.machine.classes()) {
-                Ok(()) if migration.code != *facts.machine.code() => {
-                    let prepare = CodeAction::Prepare(migration.clone(), facts.view().version);
-                    actions.push(prepare.into());
-                }
-                // There is nothing to migrate.
-                checked => {
-                    results.extend([(facts.id(), checked.map_err(|it| it.to_string().into()))]);
-                }
-            }
-            self.preparation = Some(Preparation { id, deadline, results });
+        let (id, state) = (migration.id, facts.machine.state());
+        let stage = if state.is_paused() { Stage::Pause } else { Stage::Background };
+        let begun = self.preparation.as_ref().filter(|it| it.id == id).map(|it| it.stage);
+        if begun == Some(stage) {
+            return;
         }
+        let mut results = BTreeMap::new();
+        match check_registered(&migration.changes.embedded, facts.machine.classes()) {
+            Ok(()) if migration.code != *facts.machine.code() && state.has_store() => {
+                actions
+                    .extend(begun.is_none().then(|| CodeAction::Migrate(migration.clone()).into()));
+                actions.extend(state.is_paused().then(|| CodeAction::Finish.into()));
+            }
+            Ok(()) if migration.code != *facts.machine.code() => {
+                actions.push(CodeAction::Prepare(migration.clone()).into());
+            }
+            // There is nothing to migrate.
+            checked => results.extend([(facts.id(), checked.map_err(|it| it.to_string().into()))]),
+        }
+        let timeout = if state.is_paused() { migration.timeout } else { Duration::MAX };
+        let deadline = facts.now().saturating_add(timeout);
+        self.preparation = Some(Preparation { id, stage, deadline, results });
     }
 
     /// A snapshot has replaced the hosted objects, which cancels their migration. Starts it again
@@ -121,10 +140,12 @@ impl Upgrades {
     pub(crate) fn record(
         &mut self,
         of: ReplicaId,
-        id: UpgradeId,
+        (id, stage): (UpgradeId, Stage),
         result: Result<(), ExternalError>,
     ) {
-        if let Some(preparation) = self.preparation.as_mut().filter(|it| it.id == id) {
+        if let Some(preparation) = self.preparation.as_mut().filter(|it| it.id == id)
+            && (preparation.stage == stage || result.is_err())
+        {
             preparation.results.insert(of, result);
         }
     }
@@ -139,22 +160,29 @@ impl Upgrades {
     ) -> Option<Command> {
         let preparation = self.preparation.as_ref()?;
         if facts.is_serving_leader() {
-            return Some(Command::EndUpgrade(preparation.id, preparation.decide(facts)?));
+            return Some(match (preparation.stage, preparation.decide(facts)?) {
+                (Stage::Background, Ok(())) => Command::PauseForUpgrade(preparation.id),
+                (_, decision) => Command::EndUpgrade(preparation.id, decision),
+            });
         }
         let result = preparation.results.get(&facts.id())?.clone();
-        actions.send(facts.serving_leader()?, PeerMessage::Prepared(preparation.id, result));
+        let report = match preparation.stage {
+            Stage::Background => PeerMessage::Migrated(preparation.id, result),
+            Stage::Pause => PeerMessage::Prepared(preparation.id, result),
+        };
+        actions.send(facts.serving_leader()?, report);
         None
     }
 }
 
 impl Preparation {
-    /// Returns `Ok` to commit, `Err` to abort, and `None` to wait for more results.
+    /// Returns `Ok` to go on, `Err` to abort, and `None` to wait for more results.
     fn decide(&self, facts: Facts<'_>) -> Option<Result<(), UpgradeError>> {
         let view = facts.view();
         let mut awaited = None;
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
-            // Don't wait for a learner without state. Its first snapshot may need a checkpoint, and
-            // checkpoints wait for the end of this upgrade.
+            // Don't wait for a learner without state. In version 1 its first snapshot may need a
+            // checkpoint, and those wait for the end of this upgrade.
             let lacks_state = *role == Role::Learner && facts.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {

@@ -1,10 +1,12 @@
 //! The messages between a replica and its worker.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{CallId, ObjectName, Outcome, SessionId};
-use crate::classes::ClassChanges;
+use crate::classes::ClassList;
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
 use crate::operation::Operation;
@@ -21,10 +23,26 @@ pub enum SnapshotId {
     Export(u64),
 }
 
+/// The size of the cache of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CacheLimit {
+    /// Bytes, which the worker estimates from the sizes of the records.
+    Bytes(u64),
+    /// A number of objects, for tests.
+    Objects(u64),
+}
+
+impl Default for CacheLimit {
+    fn default() -> Self {
+        Self::Bytes(128 << 20)
+    }
+}
+
 /// A request of a replica to its worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToWorker {
-    /// Load these classes. [`FromWorker::Loaded`] or [`FromWorker::NotLoaded`] follows.
+    /// Load these classes. [`FromWorker::Loaded`] or [`FromWorker::NotLoaded`] follows. The socket
+    /// through which the worker reads the store comes with this.
     Load {
         /// The names, as `module.Class`.
         classes: Vec<String>,
@@ -33,6 +51,8 @@ pub enum ToWorker {
         /// The default class of the cluster. If it is the first of `classes`, the worker starts with
         /// an object of it.
         default_class: String,
+        /// How much memory the objects may take that the store has as well.
+        cache: CacheLimit,
     },
     /// Run these calls of one log entry in order. [`FromWorker::Done`] follows.
     Apply {
@@ -82,8 +102,42 @@ pub enum ToWorker {
         version: Version,
     },
     /// As [`ToWorker::Snapshot`], for a worker with other code: each value of an object is written
-    /// with the name of its field, and the classes are renamed and removed. Since version 2.
-    Export(SnapshotId, ClassChanges),
+    /// with the name of its field.
+    Export(SnapshotId),
+    /// Drop all objects: the store has them from now on. [`FromWorker::Restored`] follows.
+    Open,
+    /// Create the checkpoint with this number: write the records that have changed since the last
+    /// complete one to the pipe whose descriptor comes with this. The answers are those of
+    /// [`ToWorker::Checkpoint`].
+    SaveChanges(u64),
+    /// The store has the checkpoints up to this number. Nothing follows.
+    Stored(u64),
+    /// As [`ToWorker::Export`], for the last records of some objects.
+    ExportPage(SnapshotId, ExportPage),
+    /// As [`ToWorker::Migrate`], for what [`ToWorker::ExportPage`] has written. It replaces only the
+    /// objects of that page.
+    MigratePage {
+        /// The id of the upgrade.
+        id: UpgradeId,
+        /// The time, milliseconds since 1970.
+        time_ms: u64,
+        /// The log time.
+        clock_ms: u64,
+    },
+}
+
+/// The first byte of the key of an object in the table of its class. Its name follows.
+pub const OBJECT_KEY: &[u8] = b"o";
+
+/// Some objects of one class that a worker must export.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportPage {
+    /// The class.
+    pub class: String,
+    /// The names. An object that does not exist is exported as deleted.
+    pub names: Vec<String>,
+    /// See [`ClassChanges::renamed`](crate::code::ClassChanges::renamed).
+    pub renamed: BTreeMap<String, String>,
 }
 
 /// A step or a read for the worker.
@@ -114,6 +168,30 @@ pub enum HostedStep {
     Wake,
     /// Stands for a step that all replicas skip, since it crashed their workers.
     Skipped,
+    /// As [`HostedStep::Remove`], for a client. The result is whether the object existed.
+    Delete(MethodCall),
+    /// Answer an operation that needs to know which objects exist.
+    Query(MethodCall, Box<Query>),
+}
+
+/// The result of an operation, as far as the replica knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// The outcome if the object of the call exists, and the one if it does not.
+    Describe(Outcome, Outcome),
+    /// At most so many names, as a list of pairs of class and name.
+    Names(Vec<Listed>, usize),
+    /// This list, with the numbers of hosted objects.
+    Classes(ClassList),
+}
+
+/// A part of a list of names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Listed {
+    /// This name.
+    Object(ObjectName),
+    /// The names of a hosted class in order. If there is a second text, only those after it.
+    Class(String, Option<String>),
 }
 
 /// The call of a client, as the worker gets it.
@@ -135,21 +213,37 @@ impl HostedStep {
     /// Returns the call, if a client waits for this step.
     #[must_use]
     pub const fn call(&self) -> Option<&MethodCall> {
-        if let Self::Call(call) | Self::Create(call) = self { Some(call) } else { None }
+        if let Self::Call(call) | Self::Create(call) | Self::Delete(call) | Self::Query(call, _) =
+            self
+        {
+            Some(call)
+        } else {
+            None
+        }
     }
 
     /// Returns the object, if the step concerns a single one.
     #[must_use]
     pub fn object(&self) -> Option<&ObjectName> {
-        if let Self::Remove(object) = self { Some(object) } else { Some(&self.call()?.object) }
+        if let Self::Remove(object) = self {
+            return Some(object);
+        }
+        let is_list =
+            matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..)));
+        self.call().filter(|_| !is_list).map(|call| &call.object)
     }
 
     /// Returns the same as [`HostedStep::object`], to change it.
-    pub const fn object_mut(&mut self) -> Option<&mut ObjectName> {
+    pub fn object_mut(&mut self) -> Option<&mut ObjectName> {
         match self {
             Self::Call(MethodCall { object, .. })
             | Self::Create(MethodCall { object, .. })
+            | Self::Delete(MethodCall { object, .. })
             | Self::Remove(object) => Some(object),
+            Self::Query(call, query) => match **query {
+                Query::Describe(..) => Some(&mut call.object),
+                Query::Names(..) | Query::Classes(_) => None,
+            },
             Self::RemoveClass(_)
             | Self::EndSession(_)
             | Self::Cancel(_)
@@ -164,7 +258,9 @@ impl HostedStep {
     pub fn label(&self) -> (CallId, &str) {
         let none = CallId::default();
         match self {
-            Self::Call(call) | Self::Create(call) => (call.id, &call.method),
+            Self::Call(call) | Self::Create(call) | Self::Delete(call) | Self::Query(call, _) => {
+                (call.id, &call.method)
+            }
             Self::Remove(_) | Self::RemoveClass(_) => (none, Operation::Remove.method()),
             Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
             Self::Cancel(call) => (*call, "__concoordcancel__"),
@@ -221,6 +317,8 @@ pub enum FromWorker {
     Restored(Result<(), ExternalError>),
     /// The checkpoint with this id is complete, or the reason why the state has not changed.
     Checkpointed(SnapshotId, Result<(), ExternalError>),
+    /// So many objects have changed that the next checkpoint is due.
+    CheckpointDue,
 }
 
 /// A snapshot that the worker has written to its pipe.
@@ -228,6 +326,7 @@ pub enum FromWorker {
 pub struct Written {
     /// The size in bytes.
     pub bytes: u64,
-    /// Whether the state contains sets. After a restore these may iterate in another order.
+    /// Whether the bytes are of no use, and the next checkpoint must write the objects: they contain
+    /// sets, which may iterate in another order after a restore.
     pub has_sets: bool,
 }

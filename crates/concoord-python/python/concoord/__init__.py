@@ -27,7 +27,7 @@ from concoord._client.proxy import (
 )
 from concoord._client.session import Session
 from concoord._concoord import __version__, before_fork, close_all
-from concoord._host.waits import call_later, cancel_later, log_time, wake
+from concoord._host.waits import call_later, call_when_lost, cancel_later, log_time, wake
 from concoord._mark import readonly
 
 __all__ = [
@@ -40,6 +40,7 @@ __all__ = [
     "__version__",
     "batch",
     "call_later",
+    "call_when_lost",
     "cancel_later",
     "close",
     "connect",

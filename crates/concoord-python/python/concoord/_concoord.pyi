@@ -1,9 +1,9 @@
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Final, TypeAlias, final, overload
+from typing import Any, Final, NoReturn, TypeAlias, final, overload
 
-from concoord._host.worker import Host
+from concoord._host.host import Host
 
 __all__ = [
     "BUILTIN_CLASSES",
@@ -214,6 +214,32 @@ class LocalObject:
         """Return the whole state."""
     def restore(self, snapshot: bytes, /) -> None:
         """Restore a state that `snapshot` returned."""
+
+@final
+class Records:
+    """The records of a worker: those in the store, and its own changes that are not there yet."""
+
+    @property
+    def cache_limit(self) -> tuple[int, bool]:
+        """The size of the cache, and whether that counts objects instead of bytes."""
+    def get(self, table: str, keys: list[bytes]) -> list[tuple[int, bytes] | None]:
+        """Return the version and the value for the first keys: at least one, or all small ones."""
+    def get_stored(self, table: str, keys: list[bytes]) -> list[tuple[int, bytes] | None]:
+        """Return the same without the changes."""
+    def keys(self, table: str, prefix: bytes, start: bytes, count: int) -> list[bytes]:
+        """Return the first keys that begin with `prefix`, from `start` on."""
+    def set(self, table: str, key: bytes, version: int, value: bytes | None) -> None:
+        """Set a record, or delete it."""
+    def encode_changes(self) -> bytes:
+        """Return the changes that were not handed over, for the replica."""
+    def hand_over(self, checkpoint: int) -> None:
+        """Keep these changes only until the store has that checkpoint."""
+    def take_back(self) -> None:
+        """Undo the last `hand_over`, since its checkpoint is incomplete."""
+    def reset(self) -> None:
+        """Drop all changes."""
+    def stop_replica(self, reason: str) -> NoReturn:
+        """Make the replica stop, since a record can't be used."""
 
 @final
 class Worker:

@@ -7,9 +7,12 @@
 //!
 //! # The steps
 //!
-//! 1. The journal stores a saved state of the objects, and all requests since then.
-//! 2. When the requests become too many, it gets a newer state and deletes those before it.
-//! 3. When a worker crashes, a new one restores the saved state and runs the requests again.
+//! 1. The journal stores all requests since the worker's last complete checkpoint.
+//! 2. When a worker crashes, a new one waits until the store has that checkpoint. It then runs the
+//!    requests again.
+//!
+//! In version 1 the journal keeps a block of all objects instead, and gets a newer one when the
+//! requests become too many.
 //!
 //! # Invariants
 //!
@@ -37,10 +40,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::replica::{Event, SavedChanges, WorkerAction};
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::classes::ClassChanges;
-use concoord_protocol::message::{FromWorker, SnapshotId, StepProgress, ToWorker};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::{
+    ExportPage, FromWorker, SnapshotId, StepProgress, ToWorker, write_frame,
+};
+use concoord_protocol::version::Version;
+use concoord_store::NamedChanges;
 use tokio::sync::oneshot;
 
 pub(crate) use self::crash_record::CrashRecord;
@@ -53,8 +60,10 @@ const CRASHES_MAX: u32 = 2;
 pub(crate) struct Journal {
     apply_timeout: Duration,
     load_timeout: Duration,
-    /// The state that a new worker starts from; `None` for that after the object was loaded.
-    saved_state: Option<Bytes>,
+    saved_state: StartingState,
+    checkpoints: CheckpointProgress,
+    /// Whether any worker has received a request.
+    is_used: bool,
     /// Earlier saved states. Another thread frees them, because this takes long.
     outdated: Vec<Bytes>,
     /// The requests since the saved state.
@@ -91,10 +100,30 @@ pub(crate) struct Journal {
     wake_at: Option<u64>,
     /// The number of the last export. `export_tx` delivers its result.
     last_export: u64,
-    /// The changes of the classes in that export; `None` in version 1, which exports a snapshot.
-    export_changes: Option<ClassChanges>,
     export_tx: Option<oneshot::Sender<Result<Bytes, String>>>,
     progress: Progress,
+}
+
+/// The state that a new worker starts from.
+#[derive(Default)]
+enum StartingState {
+    /// The one that it has when it has loaded its classes.
+    #[default]
+    Loaded,
+    Block(Bytes),
+    Store,
+}
+
+/// How far the checkpoints of a worker are, by their numbers.
+#[derive(Clone, Default)]
+pub(crate) struct CheckpointProgress {
+    pub(crate) requested: u64,
+    /// The last one whose result the core has.
+    reported: u64,
+    complete: u64,
+    pub(crate) stored: u64,
+    /// The last one and the reason, if that has failed.
+    pub(crate) failure: Option<(u64, ExternalError)>,
 }
 
 /// What the current worker has received and answered, besides [`Requests`].
@@ -110,6 +139,10 @@ struct Progress {
     woken: Vec<StepProgress>,
     /// When the worker began to work on the first of `awaited`.
     since: Option<Instant>,
+    /// The last checkpoint that the worker knows to be stored.
+    stored: u64,
+    /// Changes of checkpoints that this worker has completed, and an earlier one could not.
+    carried: NamedChanges,
     /// Whether the worker has run a call that must be skipped, so that its state is wrong.
     is_invalid: bool,
 }
@@ -162,32 +195,35 @@ impl Journal {
         self.record = record;
     }
 
-    /// Starts the journal of a worker that has this state already.
-    pub(crate) fn start_from(&mut self, state: Bytes) {
-        self.saved_state = Some(state);
-        self.progress.has_saved_state = true;
+    /// Starts the journal of a worker that has migrated this block, or its tables.
+    pub(crate) fn start_from(&mut self, block: Option<Bytes>) {
+        // Otherwise it opens the tables again: the old worker has changed those that were not migrated.
+        self.progress.has_saved_state = block.is_some();
+        self.saved_state = block.map_or(StartingState::Store, StartingState::Block);
+        self.is_used = true;
     }
 
-    /// Requests the state after all calls so far, for a migration. It needs no checkpoint, even if
-    /// it contains sets. The caller must add no calls until the upgrade has ended.
+    /// Whether no worker has got a request.
+    pub(crate) const fn is_unused(&self) -> bool {
+        !self.is_used
+    }
+
+    pub(crate) const fn checkpoints(&self) -> &CheckpointProgress {
+        &self.checkpoints
+    }
+
+    /// Requests a page of objects for a migration, or the block of all after the calls so far. That
+    /// needs no checkpoint, even if it contains sets.
     pub(crate) fn export(
         &mut self,
-        changes: Option<ClassChanges>,
+        page: Option<ExportPage>,
     ) -> oneshot::Receiver<Result<Bytes, String>> {
         let (export_tx, export_rx) = oneshot::channel();
         self.export_tx = Some(export_tx);
-        self.export_changes = changes;
-        self.request_export();
-        export_rx
-    }
-
-    fn request_export(&mut self) {
         self.last_export += 1;
         let id = SnapshotId::Export(self.last_export);
-        self.requests.push(match &self.export_changes {
-            Some(changes) => ToWorker::Export(id, changes.clone()),
-            None => ToWorker::Snapshot(id),
-        });
+        self.requests.push(page.map_or(ToWorker::Snapshot(id), |it| ToWorker::ExportPage(id, it)));
+        export_rx
     }
 
     fn export_ended(&mut self, id: SnapshotId, result: Result<Bytes, String>) {
@@ -215,7 +251,7 @@ impl Journal {
         match action {
             WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
-                return self.limit_size();
+                return if version < Version::V2 { self.limit_size() } else { None };
             }
             WorkerAction::Read { time_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, version, calls });
@@ -225,7 +261,13 @@ impl Journal {
                 self.is_own_snapshot_pending = false;
                 self.requests.push(ToWorker::Checkpoint(id, version));
             }
-            WorkerAction::Restore(state) => self.restore(state),
+            WorkerAction::Restore(state) => self.restore(StartingState::Block(state)),
+            WorkerAction::Open(_) => self.restore(StartingState::Store),
+            WorkerAction::SaveChanges(number) => {
+                self.checkpoints.requested = number;
+                self.requests.push(ToWorker::SaveChanges(number));
+            }
+            WorkerAction::Stored(number) => self.checkpoints.stored = number,
             WorkerAction::Skip(number) => return self.skip(number),
             WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
@@ -255,8 +297,15 @@ impl Journal {
         }
     }
 
-    fn restore(&mut self, state: Bytes) {
-        self.outdated.extend(self.saved_state.replace(state));
+    fn set_saved_state(&mut self, state: StartingState) {
+        if let StartingState::Block(block) = std::mem::replace(&mut self.saved_state, state) {
+            self.outdated.push(block);
+        }
+    }
+
+    fn restore(&mut self, state: StartingState) {
+        self.set_saved_state(state);
+        self.checkpoints = CheckpointProgress::default();
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
@@ -287,18 +336,35 @@ impl Journal {
         if self.failed || matches!(first, Some(Awaited::Calls { alone: true, .. })) {
             return NextMessage::Nothing;
         }
-        if !self.progress.has_saved_state {
-            self.progress.has_saved_state = true;
-            if let Some(saved_state) = self.saved_state.clone() {
-                self.expect(Awaited::Restored, now);
-                return NextMessage::RestoreState(saved_state);
+        let CheckpointProgress { complete, stored, .. } = self.checkpoints;
+        // Until the store has the last complete checkpoint, a new worker would read a mix of two.
+        if !self.progress.has_saved_state && stored < complete {
+            return NextMessage::Nothing;
+        }
+        if !std::mem::replace(&mut self.progress.has_saved_state, true) {
+            match &self.saved_state {
+                StartingState::Loaded => {}
+                StartingState::Block(block) => {
+                    let block = block.clone();
+                    self.expect(Awaited::Restored, now);
+                    return NextMessage::RestoreState(block);
+                }
+                StartingState::Store => {
+                    self.expect(Awaited::Restored, now);
+                    write_frame(&ToWorker::Open, to);
+                    return NextMessage::Frame;
+                }
             }
+        }
+        if std::mem::replace(&mut self.progress.stored, stored) < stored {
+            write_frame(&ToWorker::Stored(stored), to);
+            return NextMessage::Frame;
         }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
         if let Some(id) = state_id(request) {
             let request = request.clone();
             self.requests.mark_next_sent();
-            if matches!(request, ToWorker::Checkpoint(..)) {
+            if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(_)) {
                 self.expect(Awaited::Checkpointed(id), now);
             }
             return NextMessage::SaveState(request, id);
@@ -337,6 +403,7 @@ impl Journal {
 
     /// Remembers that the worker owes an answer. Its time starts now if it has nothing else to do.
     fn expect(&mut self, awaited: Awaited, now: Instant) {
+        self.is_used = true;
         if self.progress.awaited.is_empty() {
             self.progress.since = Some(now);
         }
@@ -383,6 +450,7 @@ impl Journal {
                 }
                 Ok(None)
             }
+            FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
             FromWorker::Snapshot(..) | FromWorker::Loaded(_) | FromWorker::NotLoaded(_) => {
                 Err(UnexpectedAnswer)
             }
@@ -458,6 +526,11 @@ impl Journal {
                 self.export_ended(id, Ok(bytes));
                 None
             }
+            // The version was raised meanwhile.
+            Ok(_) if self.checkpoints.requested > 0 => {
+                self.requests.remove_snapshot(id);
+                None
+            }
             Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
                 // The core proposes a checkpoint, which then replaces the journal.
                 self.has_sets = true;
@@ -468,19 +541,57 @@ impl Journal {
             Ok(SavedState { bytes, .. }) => {
                 self.limit_factor = 1;
                 self.own_snapshot_ended(id);
-                self.outdated.extend(self.saved_state.replace(bytes.clone()));
+                self.set_saved_state(StartingState::Block(bytes.clone()));
                 self.requests.remove_until_state(id);
-                // A later snapshot may finish before an export, whose request is then removed.
-                let is_awaited = self.export_tx.as_ref().is_some_and(|tx| !tx.is_closed());
-                if is_awaited
-                    && self.requests.state_request(SnapshotId::Export(self.last_export)).is_none()
-                {
-                    self.request_export();
-                }
                 Some(Event::Snapshot(id, Ok(bytes)))
             }
             Err(reason) => self.state_not_saved(id, reason),
         }
+    }
+
+    /// Returns the number of the checkpoint whose changes have that id, if they are such.
+    pub(crate) fn checkpoint_of(&self, id: SnapshotId) -> Option<u64> {
+        let ToWorker::SaveChanges(number) = self.requests.sent_state_request(id)? else {
+            return None;
+        };
+        Some(*number)
+    }
+
+    /// Handles the end of a checkpoint. Returns an event for the core if there is one.
+    pub(crate) fn receive_changes(
+        &mut self,
+        number: u64,
+        mut saved: SavedChanges,
+    ) -> Option<Event> {
+        self.crashes = 0;
+        let is_repeated = number <= self.checkpoints.reported;
+        if let SavedChanges::Complete(_, changes) = &mut saved {
+            self.progress.carried.merge(std::mem::take(changes));
+            if !is_repeated {
+                *changes = std::mem::take(&mut self.progress.carried);
+                self.checkpoints.complete = number;
+                self.set_saved_state(StartingState::Store);
+                self.requests.remove_until_state(SnapshotId::Core(number));
+            }
+        }
+        (!is_repeated).then(|| self.report_changes(number, saved))
+    }
+
+    fn report_changes(&mut self, number: u64, saved: SavedChanges) -> Event {
+        self.checkpoints.reported = number;
+        self.checkpoints.failure = match &saved {
+            SavedChanges::Failed(reason) => Some((number, reason.clone())),
+            SavedChanges::Complete(..) | SavedChanges::Incomplete => None,
+        };
+        Event::Changes(number, saved)
+    }
+
+    /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
+    fn give_up_checkpoint(&mut self, number: u64) -> Option<Event> {
+        self.crashes = 0;
+        self.requests.remove_state(SnapshotId::Core(number));
+        let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());
+        (number > self.checkpoints.reported).then(|| self.report_changes(number, failed))
     }
 
     fn state_not_saved(&mut self, id: SnapshotId, reason: String) -> Option<Event> {
@@ -495,6 +606,11 @@ impl Journal {
             tracing::warn!("the object's state can't be saved: {reason}");
         }
         Some(Event::Snapshot(id, Err(reason.into())))
+    }
+
+    /// The current request has waited for the store until now.
+    pub(crate) const fn restart_timeout(&mut self, now: Instant) {
+        self.progress.since = Some(now);
     }
 
     /// Returns how long the current request may still take; `None` if the worker is idle.
@@ -532,7 +648,7 @@ impl Journal {
 
     #[cfg(test)]
     pub(crate) fn saved_state_is(&self, state: &Bytes) -> bool {
-        self.saved_state.as_ref() == Some(state)
+        matches!(&self.saved_state, StartingState::Block(block) if block == state)
     }
 
     /// Whether a new worker must not be started until the core has decided what to do.
@@ -545,6 +661,10 @@ impl Journal {
     pub(crate) fn worker_ended(&mut self) -> Option<Event> {
         let progress = std::mem::take(&mut self.progress);
         let unfinished_snapshot = self.requests.unfinished_snapshot();
+        let checkpoint = match progress.awaited.front() {
+            Some(Awaited::Checkpointed(id)) => self.checkpoint_of(*id),
+            Some(Awaited::Restored | Awaited::Calls { .. }) | None => None,
+        };
         self.requests.rewind();
         self.record.borrow_mut().worker_ended();
         if progress.is_invalid || self.failed {
@@ -568,6 +688,9 @@ impl Journal {
         self.crashes += 1;
         if self.crashes < CRASHES_MAX {
             return None;
+        }
+        if let Some(number) = checkpoint {
+            return self.give_up_checkpoint(number);
         }
         let reason = match awaited {
             Some(Awaited::Restored) if !self.is_restoring => return None,

@@ -3,24 +3,34 @@
 //! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
 //! existing cluster runs the cluster's code instead, and only reports a difference.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::format::durable::Snapshot;
+use concoord_core::error::RestoreError;
+use concoord_core::format::durable::{Content, Snapshot};
+use concoord_core::format::snapshot_file::SnapshotError;
 use concoord_core::replica::{Hosting, Replica};
-use concoord_protocol::code::Code;
+use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
+use concoord_store::Tables;
+use tokio::task::spawn_blocking;
 
+use crate::hosting::migration::{Migrator, migrated_classes};
+use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
 use crate::node::inbox::Inbox;
+use crate::storage::SharedStore;
 
 /// Why a cluster can't start from a backup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error(transparent)]
-    Invalid(#[from] concoord_core::error::RestoreError),
+    Invalid(#[from] RestoreError),
+    #[error("the backup can't be restored: {0}")]
+    Import(#[from] SnapshotError),
     #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
     Migration(#[from] LoadError),
     #[error(
@@ -117,35 +127,88 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
     Ok(())
 }
 
-/// Returns the snapshot of a backup. Migrates the objects first if `-o` adds classes or has other
-/// code than the backup, or if `--packages` changes the rule.
+/// Returns the snapshot of a backup, with its tables in the store. Migrates the objects first if `-o`
+/// adds classes or has other code than the backup, or if `--packages` changes the rule.
 pub(crate) async fn migrate_backup(
-    Backup { mut snapshot, fields, .. }: Backup,
+    Backup { mut snapshot, tables, fields, .. }: Backup,
     object: &ObjectSpec,
     local: &Code,
+    store: &SharedStore,
 ) -> Result<Snapshot, BackupError> {
     let saved = snapshot.summary()?.code;
+    if let Some(tables) = tables {
+        let store = store.store.clone();
+        let imported = spawn_blocking(move || tables.import(store)).await;
+        snapshot.content = Content::Tables(imported.expect("an import does not panic")?);
+    }
     let mut code = Code::clone(if local.is_empty() { &saved } else { local });
     let rule = object.worker.packages.unwrap_or_else(|| saved.fingerprint.package_rule());
     code.fingerprint = code.fingerprint.with_rule(rule);
-    if !code.fingerprint.differing(&saved.fingerprint).is_empty()
-        || code.classes() != saved.classes()
+    if code.fingerprint.differing(&saved.fingerprint).is_empty()
+        && code.classes() == saved.classes()
     {
-        tracing::info!("migrating the backup to the code on this host");
-        let migration = snapshot.replace_code(&object.class, Arc::new(code))?;
-        let mut state = snapshot.object.take().unwrap_or_default();
-        if fields == FieldMatching::ByName && !saved.is_empty() {
-            state = by_field_names(state, &saved, &migration.code, object).await?;
-        }
-        let state = std::future::ready(Ok(state));
-        let version = Version::default();
-        snapshot.object = Some(
-            MigratedProcess::run(&object.worker, &object.class, &migration, version, state)
-                .await?
-                .state,
-        );
+        return Ok(snapshot);
     }
+    tracing::info!("migrating the backup to the code on this host");
+    let migration = snapshot.replace_code(&object.class, Arc::new(code))?;
+    snapshot.content = match std::mem::take(&mut snapshot.content) {
+        Content::Tables(view) => {
+            let tables = view.tables().clone();
+            // A view would keep the store from reusing space.
+            drop(view);
+            let tables =
+                migrate_tables((store, tables), &saved, &migration, fields, &object.worker).await?;
+            Content::Tables(store.store.view(tables).map_err(RestoreError::Store)?)
+        }
+        content @ (Content::Nothing | Content::Block(_)) => {
+            let mut block = content.block().cloned().unwrap_or_default();
+            if fields == FieldMatching::ByName && !saved.is_empty() {
+                block = by_field_names(block, &saved, &migration.code, object).await?;
+            }
+            let (spec, block) = ((&object.worker, store.clone()), std::future::ready(Ok(block)));
+            let migrated =
+                MigratedProcess::run(spec, &object.class, &migration, Version::default(), block);
+            migrated.await?.block.into()
+        }
+    };
     Ok(snapshot)
+}
+
+/// Returns the tables of a backup after a migration.
+async fn migrate_tables(
+    (store, mut tables): (&SharedStore, Tables),
+    saved: &Arc<Code>,
+    migration: &Migration,
+    fields: FieldMatching,
+    spec: &WorkerSpec,
+) -> Result<Tables, BackupError> {
+    let classes = migrated_classes(saved, migration);
+    let mut exporter = None;
+    if !classes.is_empty() {
+        let start = |code: &Arc<Code>| {
+            MigratedProcess::exporter(
+                spec,
+                Arc::clone(code),
+                WorkerTables::new(store.clone(), tables.clone()),
+            )
+        };
+        let own = match fields {
+            FieldMatching::ByName => or_by_position(start(saved).await, saved, &migration.code)?,
+            FieldMatching::ByPosition => None,
+        };
+        // The new code takes the values for those of its own fields.
+        let process = match own {
+            Some(process) => process,
+            None => start(&migration.code).await?,
+        };
+        exporter =
+            Some((Rc::new(Worker::adopt(spec.clone(), process, "", Inbox::default())), classes));
+    }
+    let mut migrator =
+        Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration).await?;
+    migrator.migrate_all().await?;
+    tables.extend(migrator.finish().tables.keep(&migration.code.classes()));
+    Ok(tables)
 }
 
 /// Adds the names of the fields to the values in a backup. Only the backup's own code knows them.
@@ -155,15 +218,25 @@ async fn by_field_names(
     local: &Code,
     object: &ObjectSpec,
 ) -> Result<Bytes, BackupError> {
-    match export_saved_state(&object.worker, saved, &object.class, state.clone()).await {
-        Ok(state) => Ok(state),
+    let exported = export_saved_state(&object.worker, saved, &object.class, state.clone()).await;
+    Ok(or_by_position(exported, saved, local)?.unwrap_or(state))
+}
+
+/// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.
+fn or_by_position<T>(
+    result: Result<T, LoadError>,
+    saved: &Code,
+    local: &Code,
+) -> Result<Option<T>, BackupError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
         // The same source files define the same fields.
         Err(error) if saved.sources == local.sources => {
             tracing::warn!(
                 "the backup's own code does not run here, so its values are read by position. They \
                  are right only if no package has changed a dataclass, named tuple or enum: {error}"
             );
-            Ok(state)
+            Ok(None)
         }
         Err(error) => Err(BackupError::OwnCode(error)),
     }

@@ -16,10 +16,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use concoord_core::replica::{Event, WorkerAction};
+use concoord_core::replica::{Event, SavedChanges, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
-use concoord_protocol::message::{FromWorker, SnapshotId, ToWorker, Written, write_frame};
+use concoord_protocol::message::{
+    ExportPage, FromWorker, SnapshotId, ToWorker, Written, write_frame,
+};
 use concoord_protocol::version::Version;
+use concoord_store::{NamedChanges, Tables};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
@@ -30,10 +33,12 @@ pub use self::process::LoadError;
 use self::process::{Process, describe, next, with_output};
 use self::state_pipes::StatePipes;
 use crate::fail_point::{before_worker_event, maybe_abort};
-use crate::hosting::journal::{CrashRecord, Journal, NextMessage};
+use crate::hosting::journal::{CheckpointProgress, CrashRecord, Journal, NextMessage};
+use crate::hosting::record_service::WorkerTables;
 use crate::net::connection::Reader;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// Size of the buffer after which it is written to the worker.
@@ -46,29 +51,77 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause. A worker that ran for longer resets the pause.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A process with new code that has migrated the objects.
+/// A process with new code that has migrated the objects, or is doing so.
 pub(crate) struct MigratedProcess {
     process: Process,
     code: Arc<Code>,
-    /// The state after the migration.
-    pub(crate) state: Bytes,
+    pub(crate) tables: WorkerTables,
+    /// The state after the migration, if that is a block and not in the tables.
+    pub(crate) block: Option<Bytes>,
 }
 
 impl MigratedProcess {
-    /// Starts a process with the new code, and migrates the state that `old_state` returns.
+    /// Starts a process with the new code, and migrates the block that `old_state` returns.
     pub(crate) async fn run(
-        spec: &WorkerSpec,
+        (spec, store): (&WorkerSpec, SharedStore),
         default_class: &str,
         migration: &Migration,
         version: Version,
         old_state: impl Future<Output = Result<Bytes, LoadError>>,
     ) -> Result<Self, LoadError> {
-        let code = Arc::clone(&migration.code);
+        let (code, tables) = (Arc::clone(&migration.code), WorkerTables::new(store, Tables::new()));
         let (mut process, old_state) =
-            tokio::try_join!(Process::start(spec, &code, default_class), old_state)?;
-        let state = process.migrate(migration, version, old_state).await?;
-        Ok(Self { process, code, state })
+            tokio::try_join!(Process::start(spec, &code, default_class, &tables), old_state)?;
+        let block = Some(process.migrate(migration, version, old_state).await?);
+        Ok(Self { process, code, tables, block })
     }
+
+    /// Starts a process with the new code, which writes its objects into these tables.
+    pub(super) async fn open(
+        spec: &WorkerSpec,
+        code: Arc<Code>,
+        tables: WorkerTables,
+    ) -> Result<Self, LoadError> {
+        let mut process = Process::start(spec, &code, "", &tables).await?;
+        process.tell(&ToWorker::Open).await.map_err(gone)?;
+        next(&mut process.reader).await.map_err(gone)?;
+        Ok(Self { process, code, tables, block: None })
+    }
+
+    /// Starts a process that exports the objects in these tables, with any versions of the packages.
+    pub(super) async fn exporter(
+        spec: &WorkerSpec,
+        code: Arc<Code>,
+        tables: WorkerTables,
+    ) -> Result<Self, LoadError> {
+        let process = Process::start_with_any_packages(spec, &code, &tables).await?;
+        Ok(Self { process, code, tables, block: None })
+    }
+
+    /// Migrates an exported page. Returns the changes of the tables.
+    pub(super) async fn migrate_page(
+        &mut self,
+        &Migration { id, time_ms, clock_ms, .. }: &Migration,
+        page: Bytes,
+    ) -> Result<NamedChanges, LoadError> {
+        let migrate = ToWorker::MigratePage { id, time_ms, clock_ms };
+        let changes = self.process.convert(page, migrate, ToWorker::SaveChanges(0)).await?;
+        decode_changes(changes).await.map_err(LoadError)
+    }
+
+    /// Tells the process that its tables have these changes.
+    pub(super) async fn confirm_page(&mut self) -> Result<(), LoadError> {
+        self.process.tell(&ToWorker::Stored(0)).await.map_err(gone)
+    }
+}
+
+fn gone(error: impl std::fmt::Display) -> LoadError {
+    LoadError(format!("the worker crashed during the migration: {error}"))
+}
+
+async fn decode_changes(bytes: Bytes) -> Result<NamedChanges, String> {
+    let decoded = spawn_blocking(move || NamedChanges::decode(&bytes)).await;
+    decoded.expect("decoding does not panic").ok_or_else(|| "the records are invalid".into())
 }
 
 /// Converts a saved state to the form that other code can migrate, with the code that wrote it.
@@ -92,6 +145,7 @@ struct Host {
     spec: WorkerSpec,
     code: Arc<Code>,
     default_class: String,
+    tables: WorkerTables,
     journal: RefCell<Journal>,
     /// Notified when the journal has changed.
     changed: Notify,
@@ -106,8 +160,9 @@ impl Worker {
         default_class: &str,
         inbox: Inbox,
     ) -> Result<Self, LoadError> {
-        let (process, code) = Process::start_from_files(&spec, default_class).await?;
-        let host = Host::new(spec, Arc::new(code), default_class, inbox);
+        let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+        let (process, code) = Process::start_from_files(&spec, default_class, &tables).await?;
+        let host = Host::new(spec, Arc::new(code), default_class, tables, inbox);
         Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
     }
 
@@ -116,9 +171,11 @@ impl Worker {
         spec: WorkerSpec,
         code: Arc<Code>,
         default_class: &str,
+        store: SharedStore,
         inbox: Inbox,
     ) -> Self {
-        let host = Host::new(spec, code, default_class, inbox);
+        let tables = WorkerTables::new(store, Tables::new());
+        let host = Host::new(spec, code, default_class, tables, inbox);
         Self { _supervisor: Task::spawn(start_and_supervise(Rc::clone(&host))), host }
     }
 
@@ -129,9 +186,9 @@ impl Worker {
         default_class: &str,
         inbox: Inbox,
     ) -> Self {
-        let MigratedProcess { process, code, state } = migrated;
-        let host = Host::new(spec, code, default_class, inbox);
-        host.journal.borrow_mut().start_from(state);
+        let MigratedProcess { process, code, tables, block } = migrated;
+        let host = Host::new(spec, code, default_class, tables, inbox);
+        host.journal.borrow_mut().start_from(block);
         Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
     }
 
@@ -148,14 +205,23 @@ impl Worker {
         &self.host.default_class
     }
 
-    /// Returns a copy of the objects for a migration. The worker must get no calls meanwhile.
-    pub(crate) async fn export(
-        &self,
-        migration: &Migration,
-        version: Version,
-    ) -> Result<Bytes, LoadError> {
-        let changes = (version >= Version::V2).then(|| migration.changes.clone());
-        let export = self.host.journal.borrow_mut().export(changes);
+    pub(crate) fn tables(&self) -> &WorkerTables {
+        &self.host.tables
+    }
+
+    /// Whether the process has no objects but those that it has started with.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.host.journal.borrow().is_unused()
+    }
+
+    pub(crate) fn checkpoints(&self) -> CheckpointProgress {
+        self.host.journal.borrow().checkpoints().clone()
+    }
+
+    /// Returns a page of objects for a migration. Without one, returns the block of all objects: the
+    /// worker must then get no calls meanwhile.
+    pub(crate) async fn export(&self, page: Option<ExportPage>) -> Result<Bytes, LoadError> {
+        let export = self.host.journal.borrow_mut().export(page);
         self.host.changed.notify_one();
         export.await.expect("one migration runs at a time").map_err(LoadError)
     }
@@ -167,6 +233,10 @@ impl Worker {
 
     /// Sends a request of the core to the worker. The answer is delivered as an event.
     pub(crate) fn request(&self, action: WorkerAction) {
+        if let WorkerAction::Open(tables) = &action {
+            debug_assert!(self.is_unused(), "a process reads the same tables all its life");
+            self.host.tables.replace(self.host.tables.store(), tables.clone());
+        }
         let event = self.host.journal.borrow_mut().add(action);
         self.host.deliver(event);
         self.host.free_outdated();
@@ -175,7 +245,7 @@ impl Worker {
 }
 
 async fn start_and_supervise(host: Rc<Host>) {
-    match Process::start(&host.spec, &host.code, &host.default_class).await {
+    match Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await {
         Ok(process) => {
             if !host.journal.borrow().is_restoring() {
                 host.inbox.post(Event::Restored(Ok(())));
@@ -204,12 +274,19 @@ async fn supervise(host: Rc<Host>, mut process: Process) {
 }
 
 impl Host {
-    fn new(spec: WorkerSpec, code: Arc<Code>, default_class: &str, inbox: Inbox) -> Rc<Self> {
+    fn new(
+        spec: WorkerSpec,
+        code: Arc<Code>,
+        default_class: &str,
+        tables: WorkerTables,
+        inbox: Inbox,
+    ) -> Rc<Self> {
         let journal = RefCell::new(Journal::new(spec.apply_timeout, spec.load_timeout));
         Rc::new(Self {
             spec,
             code,
             default_class: default_class.into(),
+            tables,
             journal,
             changed: Notify::new(),
             inbox,
@@ -274,7 +351,12 @@ impl Host {
             let answer = match next(reader).await {
                 // The state itself comes through a pipe, and may still be on its way.
                 Ok(FromWorker::Snapshot(id, written)) => {
-                    self.receive_state(id, written.map_err(|error| error.to_string()), states);
+                    let written = written.map_err(|error| error.to_string());
+                    let checkpoint = self.journal.borrow().checkpoint_of(id);
+                    match checkpoint {
+                        Some(number) => self.receive_changes(number, written, states).await,
+                        None => self.receive_state(id, written, states),
+                    }
                     continue;
                 }
                 Ok(answer) => answer,
@@ -309,6 +391,32 @@ impl Host {
         }));
     }
 
+    /// Handles the changes of a checkpoint. No later answer may overtake them.
+    async fn receive_changes(
+        &self,
+        number: u64,
+        written: Result<Written, String>,
+        states: &RefCell<StatePipes>,
+    ) {
+        let Some(reader) = states.borrow_mut().take(SnapshotId::Core(number)) else { return };
+        let changes = match reader.finish(written).await {
+            Ok(state) if state.has_sets => Ok(None),
+            Ok(state) => decode_changes(state.bytes).await.map(Some),
+            Err(reason) => Err(reason),
+        };
+        let saved = match changes {
+            Ok(Some(changes)) => {
+                SavedChanges::Complete(self.tables.keep(&self.code.classes()), changes)
+            }
+            Ok(None) => SavedChanges::Incomplete,
+            Err(reason) => SavedChanges::Failed(reason.into()),
+        };
+        let event = self.journal.borrow_mut().receive_changes(number, saved);
+        self.deliver(event);
+        self.free_outdated();
+        self.changed.notify_one();
+    }
+
     /// Frees old states in another thread: for hundreds of megabytes, this takes tens of
     /// milliseconds.
     fn free_outdated(&self) {
@@ -334,6 +442,9 @@ impl Host {
         // No request that begins until the next check can exceed its timeout before.
         let shortest = apply_timeout.min(load_timeout);
         let now = Instant::now();
+        if self.tables.is_reading() {
+            self.journal.borrow_mut().restart_timeout(now);
+        }
         let journal = self.journal.borrow();
         let left = journal.time_left(now).unwrap_or(shortest);
         if left.is_zero() {
@@ -356,7 +467,7 @@ impl Host {
             while self.journal.borrow().has_failed() {
                 self.changed.notified().await;
             }
-            match Process::start(&self.spec, &self.code, &self.default_class).await {
+            match Process::start(&self.spec, &self.code, &self.default_class, &self.tables).await {
                 Ok(process) => {
                     self.deliver(has_failed.then_some(Event::WorkerAvailable(Ok(()))));
                     return process;

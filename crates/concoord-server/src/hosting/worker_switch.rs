@@ -7,33 +7,29 @@
 //! A replica that lags or replays its log may apply the commit before its own migration has ended.
 //! The requests after the commit then wait here.
 
-use std::cell::{Cell, RefCell};
+mod attempt;
+
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
-use tokio::time::{sleep, timeout};
+use concoord_store::Tables;
 
+use self::attempt::{Attempt, MigrationProgress, Successor};
 use crate::hosting::journal::CrashRecord;
-use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
+use crate::hosting::worker::Worker;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
+use crate::storage::SharedStore;
 use crate::task::Task;
-
-/// Pause before a failed migration is repeated. The leader may commit the upgrade without this
-/// replica's result, so a failure is not final.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
-
-/// Maximum length of the reason why a migration has failed. It becomes part of a log entry.
-const REASON_CHARS_MAX: usize = 8 << 10;
 
 pub(crate) struct WorkerSwitch {
     spec: WorkerSpec,
+    store: SharedStore,
     inbox: Inbox,
     crash_record: Rc<RefCell<CrashRecord>>,
     /// `None` if the replica has no hosted classes, or no code yet.
@@ -49,28 +45,20 @@ struct NextWorker {
     _migration: Task,
 }
 
-#[derive(Default)]
-struct MigrationProgress {
-    is_committed: Cell<bool>,
-    result: Cell<Option<Successor>>,
-}
-
-/// What replaces the worker at a commit.
-enum Successor {
-    Process(Box<MigratedProcess>),
-    /// The new code is empty.
-    NoWorker,
-}
-
 impl WorkerSwitch {
     pub(crate) fn new(
         spec: WorkerSpec,
+        store: SharedStore,
         inbox: Inbox,
         worker: Option<Worker>,
         crash_record: Rc<RefCell<CrashRecord>>,
     ) -> Self {
-        let current = worker.inspect(|worker| worker.set_crash_record(&crash_record)).map(Rc::new);
-        Self { spec, inbox, crash_record, current, next: None, waiting: VecDeque::new() }
+        if let Some(worker) = &worker {
+            worker.set_crash_record(&crash_record);
+            worker.tables().replace(store.clone(), Tables::new());
+        }
+        let current = worker.map(Rc::new);
+        Self { spec, store, inbox, crash_record, current, next: None, waiting: VecDeque::new() }
     }
 
     pub(crate) const fn spec(&self) -> &WorkerSpec {
@@ -90,6 +78,17 @@ impl WorkerSwitch {
                 // request goes first.
                 self.waiting.push_front(action);
             }
+            WorkerAction::Open(_) => {
+                let committed = self.cancel_migration();
+                // A worker that is still at earlier requests must not read the new tables.
+                let used = self.current.as_ref().filter(|worker| !worker.is_unused());
+                if let Some(code) = committed.or_else(|| used.map(|it| Arc::clone(it.code()))) {
+                    self.load(code, &self.default_class());
+                }
+                self.waiting.push_front(action);
+            }
+            // The migration may wait for this.
+            WorkerAction::Stored(_) => self.waiting.push_front(action),
             // Bypass the queue: the old worker may be stuck at this call, which blocks the
             // migration.
             WorkerAction::Skip(number) if !self.is_waiting(number) => {
@@ -99,6 +98,7 @@ impl WorkerSwitch {
             | WorkerAction::Read { .. }
             | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
+            | WorkerAction::SaveChanges(_)
             | WorkerAction::Skip(_)
             | WorkerAction::Code(_) => self.waiting.push_back(action),
         }
@@ -119,8 +119,12 @@ impl WorkerSwitch {
             };
             match code_action {
                 CodeAction::Load(code, default_class) => self.load(Arc::clone(code), default_class),
-                CodeAction::Prepare(migration, version) => {
-                    self.prepare(migration.clone(), *version);
+                CodeAction::Prepare(migration) => self.prepare(migration.clone(), Version::V1),
+                CodeAction::Migrate(migration) => self.prepare(migration.clone(), Version::V2),
+                CodeAction::Finish => {
+                    let last = self.current.as_ref().map_or(0, |it| it.checkpoints().requested);
+                    let next = self.next.as_ref().expect("the core migrates before it finishes");
+                    next.progress.last_checkpoint.set(Some(last));
                 }
                 CodeAction::Abort => self.next = None,
                 CodeAction::Commit(_) => {
@@ -150,14 +154,21 @@ impl WorkerSwitch {
             return self.replace(None);
         }
         let (spec, inbox) = (self.spec.clone(), self.inbox.clone());
-        self.replace(Some(Worker::from_code(spec, code, default_class, inbox)));
+        self.replace(Some(Worker::from_code(spec, code, default_class, self.store.clone(), inbox)));
     }
 
     fn prepare(&mut self, migration: Migration, version: Version) {
         let progress = Rc::<MigrationProgress>::default();
-        let attempt =
-            Attempt { spec: self.spec.clone(), worker: self.current.clone(), migration, version };
-        let task = migrate(attempt, Rc::clone(&progress), self.inbox.clone());
+        let attempt = Attempt {
+            spec: self.spec.clone(),
+            store: self.store.clone(),
+            inbox: self.inbox.clone(),
+            worker: self.current.clone(),
+            first_checkpoint: self.current.as_ref().map_or(0, |it| it.checkpoints().requested),
+            migration,
+            progress: Rc::clone(&progress),
+        };
+        let task = attempt.repeat(version);
         self.next = Some(NextWorker { progress, _migration: Task::spawn(task) });
     }
 
@@ -202,56 +213,5 @@ impl WorkerSwitch {
         self.current = worker.map(Rc::new);
         // Problems of the old worker no longer matter.
         self.inbox.post(Event::WorkerAvailable(Ok(())));
-    }
-}
-
-/// An attempt to migrate the objects of a worker, or to start the first one.
-struct Attempt {
-    spec: WorkerSpec,
-    worker: Option<Rc<Worker>>,
-    migration: Migration,
-    version: Version,
-}
-
-impl Attempt {
-    async fn run(&self) -> Result<Successor, LoadError> {
-        let Self { spec, worker, migration, version } = self;
-        let default_class = worker.as_ref().map_or("", |worker| worker.default_class());
-        let state = async {
-            let Some(worker) = worker else { return Ok(Bytes::new()) };
-            worker.export(migration, *version).await
-        };
-        let successor = async {
-            if migration.code.is_empty() {
-                // Nobody needs the state, but it shows that the worker has finished its steps.
-                return state.await.map(|_| Successor::NoWorker);
-            }
-            let migrated = MigratedProcess::run(spec, default_class, migration, *version, state);
-            Ok(Successor::Process(Box::new(migrated.await?)))
-        };
-        // The leader aborts a pending upgrade in time, but not one that it has already committed.
-        let limit = migration.timeout.saturating_add(spec.load_timeout);
-        let successor = timeout(limit, successor).await;
-        successor.map_err(|_| LoadError(format!("the migration did not end within {limit:?}")))?
-    }
-}
-
-/// Repeats the migration until it succeeds, and reports each result.
-async fn migrate(attempt: Attempt, progress: Rc<MigrationProgress>, inbox: Inbox) {
-    let migration = &attempt.migration;
-    loop {
-        let reason = match attempt.run().await {
-            Ok(migrated) => {
-                progress.result.set(Some(migrated));
-                return inbox.post(Event::Prepared(migration.id, Ok(())));
-            }
-            Err(error) => format!("{:.REASON_CHARS_MAX$}", error.to_string()).into(),
-        };
-        inbox.post(if progress.is_committed.get() {
-            Event::MigrationFailedAfterCommit(reason)
-        } else {
-            Event::Prepared(migration.id, Err(reason))
-        });
-        sleep(RETRY_PAUSE).await;
     }
 }

@@ -28,6 +28,7 @@ use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
 use crate::observe::metrics::{Metrics, OpenCalls};
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// The clients with one name may use this fraction of a replica's connections: a quarter.
@@ -346,9 +347,10 @@ impl Clients {
         id: ConnectionId,
         metadata: SnapshotMetadata,
         snapshot: Snapshot,
+        store: SharedStore,
     ) {
         if let Some(connection) = self.connection(id) {
-            self.spawn(snapshot_transfer::send_backup(connection, metadata, snapshot));
+            self.spawn(snapshot_transfer::send_backup(connection, metadata, snapshot, store));
         }
     }
 

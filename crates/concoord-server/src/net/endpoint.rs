@@ -16,6 +16,7 @@ use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::observe::metrics::Metrics;
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// The sockets, keys and DNS records of a replica. They outlive its incarnations.
@@ -42,6 +43,7 @@ impl Endpoint {
         replica: &ReplicaHandle,
         inbox: &Inbox,
         metrics: &Rc<Metrics>,
+        store: &SharedStore,
     ) -> io::Result<(Rc<Clients>, Peers, Task)> {
         let Self { listener, keys, audit, dns } = self;
         let authenticator =
@@ -58,7 +60,7 @@ impl Endpoint {
         ));
         let source = listener.local_addr()?.ip();
         let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
-        let peers = Peers::new(dialer, replica.clone(), inbox.clone());
+        let peers = Peers::new(dialer, replica.clone(), inbox.clone(), store.clone());
         let acceptor = Rc::new(Acceptor {
             listener: listener.clone(),
             keys: keys.clone(),

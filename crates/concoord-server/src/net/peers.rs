@@ -28,6 +28,7 @@ use crate::net::dialer::{DialError, Dialer, REDIAL};
 use crate::net::snapshot_transfer::{self, SnapshotReceiver};
 use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// Pause before a retry if a name does not resolve, or the peer advertises another address.
@@ -45,11 +46,21 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(dialer: Dialer, replica: ReplicaHandle, inbox: Inbox) -> Self {
-        let outgoing = OutgoingPeers { dialer, inbox: inbox.clone(), streams: RefCell::default() };
+    pub(crate) fn new(
+        dialer: Dialer,
+        replica: ReplicaHandle,
+        inbox: Inbox,
+        store: SharedStore,
+    ) -> Self {
+        let outgoing = OutgoingPeers {
+            dialer,
+            inbox: inbox.clone(),
+            store: store.clone(),
+            streams: RefCell::default(),
+        };
         let incoming = IncomingPeers {
             replica,
-            snapshots: SnapshotReceiver::new(inbox.clone()),
+            snapshots: SnapshotReceiver::new(inbox.clone(), store),
             inbox,
             frame_budget: FrameBudget::new(PEERS_BEGUN_BYTES_MAX),
             streams: RefCell::default(),
@@ -151,6 +162,7 @@ fn remove<C>(
 
 /// The streams to peers. The tasks of the contacts open them.
 struct OutgoingPeers {
+    store: SharedStore,
     dialer: Dialer,
     inbox: Inbox,
     /// By the id that the peer sent in its welcome.
@@ -252,7 +264,14 @@ impl OutgoingPeers {
         message: PeerMessage,
         snapshot: Snapshot,
     ) {
-        let sent = snapshot_transfer::send(&self.dialer, to, &address, message, snapshot).await;
+        let sent = snapshot_transfer::send(
+            &self.dialer,
+            (to, &address),
+            message,
+            snapshot,
+            self.store.clone(),
+        )
+        .await;
         self.inbox.post(Event::SnapshotSent(to, sent));
     }
 }

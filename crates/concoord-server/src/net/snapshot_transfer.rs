@@ -5,13 +5,14 @@
 //! progress. Snapshots are sent in small chunks, and other tasks run in between, so that heartbeats
 //! are not delayed.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::io;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use std::{io, iter};
 
-use bytes::{Bytes, BytesMut};
-use concoord_core::format::durable::Snapshot;
+use bytes::Bytes;
+use concoord_core::format::durable::{Digest, Snapshot};
 use concoord_core::peer::{PeerMessage, Received, Transfer};
 use concoord_core::replica::Event;
 use concoord_protocol::address::Address;
@@ -21,6 +22,7 @@ use concoord_protocol::message::{
     Answer, FrameError, Purpose, SnapshotHeader, Welcome, read_message,
 };
 use concoord_protocol::view::ReplicaId;
+use concoord_store::ImportError;
 use serde::Serialize;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};
@@ -28,7 +30,9 @@ use tokio::time::{sleep, timeout};
 use crate::fail_point::maybe_fail;
 use crate::net::connection::{Connection, ReadError, Reader};
 use crate::net::dialer::{DialError, Dialer, REDIAL};
+use crate::net::snapshot_bytes::{Incoming, Outgoing};
 use crate::node::inbox::Inbox;
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// How long either end waits for the next message of the other one.
@@ -46,16 +50,76 @@ const TRIES_MAX: u32 = 5;
 /// How long an incomplete snapshot is stored for a sender that does not come back.
 const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often a client that waits for a backup gets a sign of life.
+const WAITING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A value that only threads for blocking work use.
+struct Blocking<T>(Arc<Mutex<T>>);
+
+impl<T: Send + 'static> Blocking<T> {
+    fn new(value: T) -> Self {
+        Self(Arc::new(Mutex::new(value)))
+    }
+
+    async fn with<R: Send + 'static>(&self, work: impl FnOnce(&mut T) -> R + Send + 'static) -> R {
+        let shared = Arc::clone(&self.0);
+        let work = move || work(&mut shared.lock().unwrap_or_else(PoisonError::into_inner));
+        spawn_blocking(work).await.expect("the work does not panic")
+    }
+}
+
+/// A snapshot that is being sent.
+struct Source {
+    bytes: Blocking<Outgoing>,
+    store: SharedStore,
+}
+
+impl Source {
+    fn new(snapshot: Snapshot, store: SharedStore) -> Self {
+        Self { bytes: Blocking::new(Outgoing::new(snapshot)), store }
+    }
+
+    async fn read(&self, offset: u64) -> io::Result<Bytes> {
+        let read = self.bytes.with(move |bytes| bytes.read(offset)).await;
+        read.inspect_err(|error| self.store.report(error)).map_err(io::Error::other)
+    }
+
+    /// Sends the bytes from that offset on in chunks, each in the message that `message` returns.
+    async fn send<M: Serialize>(
+        &self,
+        connection: &Connection,
+        mut offset: u64,
+        mut message: impl FnMut(u64, Bytes) -> io::Result<M>,
+    ) -> io::Result<()> {
+        loop {
+            let mut part = self.read(offset).await?;
+            if part.is_empty() {
+                return Ok(());
+            }
+            while !part.is_empty() {
+                let chunk = part.split_to(CHUNK_BYTES.min(part.len()));
+                offset += chunk.len() as u64;
+                connection.push(&message(offset, chunk)?);
+                connection.drained().await?;
+                // Let other tasks run, such as those that send heartbeats.
+                yield_now().await;
+            }
+        }
+    }
+}
+
 /// Sends a snapshot to a replica. Returns whether it has arrived.
 pub(crate) async fn send(
     dialer: &Dialer,
-    to: ReplicaId,
-    address: &Address,
+    (to, address): (ReplicaId, &Address),
     message: PeerMessage,
     snapshot: Snapshot,
+    store: SharedStore,
 ) -> bool {
-    let size = snapshot.size();
-    let sent = try_send(dialer, to, address, message, snapshot).await;
+    let source = Source::new(snapshot, store);
+    let transfer = Transfer { message, header: source.bytes.with(|bytes| bytes.header()).await };
+    let size = transfer.header.bytes().unwrap_or_default();
+    let sent = try_send(dialer, to, address, &transfer, &source).await;
     match &sent {
         Ok(()) => tracing::info!("snapshot sent to replica {to} at {address} ({size} bytes)"),
         Err(error) => {
@@ -70,16 +134,14 @@ async fn try_send(
     dialer: &Dialer,
     to: ReplicaId,
     address: &Address,
-    message: PeerMessage,
-    snapshot: Snapshot,
+    transfer: &Transfer,
+    source: &Source,
 ) -> Result<(), DialError> {
-    let (header, snapshot) = header_of(snapshot).await;
-    let transfer = Transfer { message, header };
     let mut furthest = 0;
     let mut tries = 0;
     loop {
         let mut received = 0;
-        let sent = send_rest(dialer, to, address, &transfer, &snapshot, &mut received).await;
+        let sent = send_rest(dialer, to, address, transfer, source, &mut received).await;
         let error = match sent {
             Ok(()) => return Ok(()),
             // Another replica answers at this address, or it refuses the snapshot.
@@ -97,54 +159,59 @@ async fn try_send(
     }
 }
 
-/// Creates the header of a snapshot. Another thread computes the digest, which takes long.
-async fn header_of(snapshot: Snapshot) -> (SnapshotHeader, Snapshot) {
-    spawn_blocking(move || {
-        let header = SnapshotHeader {
-            index: snapshot.index,
-            term: snapshot.term,
-            state: snapshot.state.len() as u64,
-            object: snapshot.object.as_ref().map(|object| object.len() as u64),
-            digest: snapshot.digest(),
-        };
-        (header, snapshot)
-    })
-    .await
-    .expect("computing a digest does not panic")
-}
-
 /// Sends a backup to a client.
 pub(crate) async fn send_backup(
     connection: Rc<Connection>,
     metadata: SnapshotMetadata,
     snapshot: Snapshot,
+    store: SharedStore,
 ) {
-    let (header, snapshot) = header_of(snapshot).await;
-    connection.push(&Answer::Backup(metadata, header));
-    let parts = iter::once(snapshot.state).chain(snapshot.object);
-    if let Err(error) = send_chunks(&connection, parts, |chunk| Ok(Answer::Part(chunk))).await {
+    let source = Source::new(snapshot, store);
+    let sent = match backup_header(&connection, &source).await {
+        Ok(header) => {
+            connection.push(&Answer::Backup(metadata, header));
+            source.send(&connection, 0, |_, chunk| Ok(Answer::Part(chunk))).await
+        }
+        Err(error) => {
+            connection.push(&Answer::NoBackup(error.to_string()));
+            connection.drained().await
+        }
+    };
+    if let Err(error) = sent {
         // The client must not take the next answer for a part of the backup.
         connection.close();
         tracing::debug!("a backup was not sent: {error}");
     }
 }
 
-/// Sends these parts in chunks, each in the message that `message` returns for it.
-async fn send_chunks<M: Serialize>(
-    connection: &Connection,
-    parts: impl IntoIterator<Item = Bytes>,
-    mut message: impl FnMut(Bytes) -> io::Result<M>,
-) -> io::Result<()> {
-    for mut part in parts {
-        while !part.is_empty() {
-            let chunk = part.split_to(CHUNK_BYTES.min(part.len()));
-            connection.push(&message(chunk)?);
-            connection.drained().await?;
-            // Let other tasks run, such as those that send heartbeats.
+/// Returns the header of a backup. Its digest covers all bytes, so this reads them once.
+async fn backup_header(connection: &Connection, source: &Source) -> io::Result<SnapshotHeader> {
+    let (header, is_block) = source.bytes.with(|bytes| (bytes.header(), bytes.is_block())).await;
+    if is_block {
+        return Ok(header);
+    }
+    let mut digest = Digest::of(header.index, header.term, header.state);
+    let (mut offset, mut told) = (0, Instant::now());
+    while Some(offset) < header.bytes() {
+        let part = source.read(offset).await?;
+        // A record may have gigabytes.
+        for chunk in part.chunks(4 * CHUNK_BYTES) {
+            if offset < header.state {
+                digest.state(chunk)
+            } else {
+                digest.object(chunk)
+            }
             yield_now().await;
         }
+        offset += part.len() as u64;
+        if told.elapsed() > WAITING_INTERVAL {
+            told = Instant::now();
+            connection
+                .push(&Answer::Waiting("the replica checks the records of the backup".into()));
+            connection.drained().await?;
+        }
     }
-    Ok(())
+    Ok(SnapshotHeader { digest: digest.end(), ..header })
 }
 
 /// Sends the missing part of a snapshot over one connection. Sets `received` to the number of bytes
@@ -154,7 +221,7 @@ async fn send_rest(
     to: ReplicaId,
     address: &Address,
     transfer: &Transfer,
-    snapshot: &Snapshot,
+    source: &Source,
     received: &mut u64,
 ) -> Result<(), DialError> {
     let (connection, mut reader, welcome) = dialer.dial(address, Purpose::Snapshot).await?;
@@ -162,34 +229,24 @@ async fn send_rest(
     if !matches!(&welcome, Welcome::Peer { member, .. } if member.id == to) {
         return Err(DialError::Welcome(Box::new(welcome)));
     }
-    let whole = snapshot.size() as u64;
+    let whole = transfer.header.bytes().unwrap_or_default();
     connection.push(transfer);
     connection.drained().await?;
     *received = read_received(&mut reader).await?;
     let mut progress = ProgressLog::new("to", to, whole);
-    let mut sent = *received;
-    let missing = rest(snapshot, *received).ok_or(DialError::Partial(*received))?;
-    send_chunks(&connection, missing, |chunk| {
+    if *received > whole {
+        return Err(DialError::Partial(*received));
+    }
+    let chunks = source.send(&connection, *received, |sent, chunk| {
         maybe_fail("peers::chunk")?;
         progress.log(sent);
-        sent += chunk.len() as u64;
         Ok(chunk)
-    })
-    .await?;
+    });
+    chunks.await?;
     match read_received(&mut reader).await? {
         all if all == whole => Ok(()),
         part => Err(DialError::Partial(part)),
     }
-}
-
-/// Returns the state and the object after the first `from` bytes; `None` if there are fewer bytes.
-fn rest(snapshot: &Snapshot, from: u64) -> Option<[Bytes; 2]> {
-    let from = usize::try_from(from).ok().filter(|from| *from <= snapshot.size())?;
-    // The object follows the state.
-    let of_state = from.min(snapshot.state.len());
-    let of_object = from - of_state;
-    let object = snapshot.object.clone().unwrap_or_default();
-    Some([snapshot.state.slice(of_state..), object.slice(of_object..)])
 }
 
 /// Reads how many bytes of the snapshot the receiver has.
@@ -210,30 +267,23 @@ async fn next(reader: &mut Reader, bytes_max: usize) -> Result<Bytes, ReadError>
 struct Incomplete {
     from: ReplicaId,
     header: SnapshotHeader,
-    bytes: BytesMut,
-    /// Identifies the connection that continues the transfer.
-    turn: u64,
+    /// `None` once it is complete or has failed.
+    bytes: Blocking<Option<Incoming>>,
 }
 
-/// Receives snapshots, one at a time. Stores an incomplete one, so that the next connection
-/// continues it.
+/// Receives snapshots, one at a time. Keeps an incomplete one, so that the next connection continues
+/// it.
 pub(crate) struct SnapshotReceiver {
     inbox: Inbox,
-    incomplete: Rc<RefCell<Option<Incomplete>>>,
-    /// Each connection increments it.
-    last_turn: Cell<u64>,
+    store: SharedStore,
+    incomplete: Rc<RefCell<Option<Rc<Incomplete>>>>,
     /// Deletes the incomplete snapshot after [`INCOMPLETE_TIMEOUT`].
     expiry: RefCell<Option<Task>>,
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(inbox: Inbox) -> Self {
-        Self {
-            inbox,
-            incomplete: Rc::default(),
-            last_turn: Cell::default(),
-            expiry: RefCell::default(),
-        }
+    pub(crate) fn new(inbox: Inbox, store: SharedStore) -> Self {
+        Self { inbox, store, incomplete: Rc::default(), expiry: RefCell::default() }
     }
 
     /// Receives a snapshot, or the missing part of one, and posts the message that contains it.
@@ -245,97 +295,105 @@ impl SnapshotReceiver {
     ) -> Result<(), ReadError> {
         let frame = next(reader, FRAME_BYTES_MAX).await?;
         let Transfer { mut message, header } = read_message(&frame)?;
-        let whole = size(&header)?;
-        let turn = self.begin(from, header);
-        let assembled = self.assemble(connection, reader, turn, whole).await;
-        self.expire_later(turn);
-        let snapshot = check(header, assembled?).await?;
+        let whole = header.bytes().ok_or_else(|| malformed("the snapshot is too large"))?;
+        let current = self.begin(from, header);
+        let assembled = self.assemble(connection, reader, &current, whole).await;
+        if self.is_current(&current) {
+            self.expire_later();
+        }
+        assembled?;
+        self.incomplete.borrow_mut().take_if(|it| Rc::ptr_eq(it, &current));
+        let finished = current.bytes.with(|bytes| bytes.take().map(Incoming::finish)).await;
+        let snapshot = finished.ok_or(ReadError::Closed)?.map_err(|error| self.failed(error))?;
         // The message was sent without its snapshot. Complete it, as if it had come in one piece.
         let PeerMessage::Consensus(envelope) = &mut message else {
             return Err(malformed("the transfer contains no snapshot"));
         };
-        envelope.put_snapshot(snapshot.state, snapshot.object);
+        envelope.put_snapshot(snapshot.state, snapshot.content);
         self.inbox.post(Event::Message(from, message));
-        connection.push(&Received(whole as u64));
+        connection.push(&Received(whole));
         Ok(connection.drained().await?)
     }
 
-    /// Makes this connection the current one of the transfer. Returns its turn.
-    fn begin(&self, from: ReplicaId, header: SnapshotHeader) -> u64 {
-        let turn = self.last_turn.get() + 1;
-        self.last_turn.set(turn);
-        let mut incomplete = self.incomplete.borrow_mut();
+    /// Makes this connection the current one of the transfer.
+    fn begin(&self, from: ReplicaId, header: SnapshotHeader) -> Rc<Incomplete> {
+        self.expiry.take();
         // Continue the same snapshot of the same sender. Any other one begins from the start.
-        let bytes = match incomplete.take() {
-            Some(before) if before.from == from && before.header == header => before.bytes,
-            _ => BytesMut::new(),
+        let bytes = match self.incomplete.take() {
+            Some(it) if it.from == from && it.header == header => Blocking(Arc::clone(&it.bytes.0)),
+            _ => Blocking::new(Some(Incoming::new(header, self.store.store.clone()))),
         };
-        *incomplete = Some(Incomplete { from, header, bytes, turn });
-        turn
+        Rc::clone(self.incomplete.borrow_mut().insert(Rc::new(Incomplete { from, header, bytes })))
     }
 
-    /// Appends the chunks to the bytes of earlier connections. Allocates memory for bytes that have
-    /// arrived, not for the announced size.
+    /// Whether no other connection continues this snapshot or has begun another one.
+    fn is_current(&self, current: &Rc<Incomplete>) -> bool {
+        self.incomplete.borrow().as_ref().is_some_and(|it| Rc::ptr_eq(it, current))
+    }
+
+    /// Appends the chunks to the bytes of earlier connections.
     async fn assemble(
         &self,
         connection: &Connection,
         reader: &mut Reader,
-        turn: u64,
-        whole: usize,
-    ) -> Result<Bytes, ReadError> {
-        let (from, mut received) = match &*self.incomplete.borrow() {
-            Some(begun) => (begun.from, begun.bytes.len()),
-            None => return Err(ReadError::Closed),
-        };
-        connection.push(&Received(received as u64));
+        current: &Rc<Incomplete>,
+        whole: u64,
+    ) -> Result<(), ReadError> {
+        let received = current.bytes.with(|bytes| bytes.as_ref().map(Incoming::received)).await;
+        let mut received = received.ok_or(ReadError::Closed)?;
+        connection.push(&Received(received));
         connection.drained().await?;
-        let mut progress = ProgressLog::new("from", from, whole as u64);
+        let mut progress = ProgressLog::new("from", current.from, whole);
         while received < whole {
             maybe_fail("peers::assemble").map_err(ReadError::Socket)?;
             let frame = next(reader, CHUNK_FRAME_BYTES).await?;
-            let chunk: &[u8] = read_message(&frame)?;
-            if chunk.is_empty() || chunk.len() > whole - received {
+            let chunk = frame.slice_ref(read_message(&frame)?);
+            if chunk.is_empty() || chunk.len() as u64 > whole - received {
                 return Err(malformed("a chunk has a wrong size"));
             }
-            let mut incomplete = self.incomplete.borrow_mut();
-            // Stop if another connection continues this snapshot or has begun another one.
-            let current =
-                incomplete.as_mut().filter(|it| it.turn == turn).ok_or(ReadError::Closed)?;
-            current.bytes.extend_from_slice(chunk);
-            received = current.bytes.len();
-            progress.log(received as u64);
+            if !self.is_current(current) {
+                return Err(ReadError::Closed);
+            }
+            let pushed = current.bytes.with(move |bytes| {
+                // The last chunk of an earlier connection may have come in between.
+                let incoming = bytes.as_mut().filter(|it| it.received() == received)?;
+                Some(
+                    incoming
+                        .push(&chunk)
+                        .map(|()| incoming.received())
+                        .inspect_err(|_| *bytes = None),
+                )
+            });
+            received = pushed.await.ok_or(ReadError::Closed)?.map_err(|error| {
+                self.incomplete
+                    .borrow_mut()
+                    .take_if(|it| Arc::ptr_eq(&it.bytes.0, &current.bytes.0));
+                self.failed(error)
+            })?;
+            progress.log(received);
         }
-        let complete = self.incomplete.borrow_mut().take_if(|it| it.turn == turn);
-        Ok(complete.ok_or(ReadError::Closed)?.bytes.freeze())
+        Ok(())
     }
 
-    /// Deletes an incomplete snapshot after a while, unless another connection continues it.
-    fn expire_later(&self, turn: u64) {
-        if self.incomplete.borrow().as_ref().is_some_and(|it| it.turn == turn) {
-            let incomplete = Rc::clone(&self.incomplete);
-            *self.expiry.borrow_mut() = Some(Task::spawn(async move {
-                sleep(INCOMPLETE_TIMEOUT).await;
-                drop(incomplete.borrow_mut().take_if(|it| it.turn == turn));
-            }));
+    fn failed(&self, error: ImportError) -> ReadError {
+        match error {
+            ImportError::Invalid => malformed("the snapshot does not match its digest"),
+            ImportError::Store(error) => {
+                tracing::error!("a snapshot can't be received: {error}");
+                self.store.report(&error);
+                ReadError::Socket(io::Error::other(error))
+            }
         }
     }
-}
 
-fn size(header: &SnapshotHeader) -> Result<usize, ReadError> {
-    let bytes = header.bytes().and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.ok_or_else(|| malformed("the snapshot is too large for this system"))
-}
-
-/// Checks that the bytes match the header.
-async fn check(header: SnapshotHeader, mut bytes: Bytes) -> Result<Snapshot, ReadError> {
-    let SnapshotHeader { index, term, digest, .. } = header;
-    let state = bytes.split_to(usize::try_from(header.state).unwrap_or(usize::MAX));
-    let snapshot = Snapshot { index, term, state, object: header.object.map(|_| bytes) };
-    // Another thread computes the digest, which takes long.
-    spawn_blocking(move || (snapshot.digest() == digest).then_some(snapshot))
-        .await
-        .expect("computing a digest does not panic")
-        .ok_or_else(|| malformed("the snapshot does not match its digest"))
+    /// Deletes the incomplete snapshot after a while, unless another connection continues it.
+    fn expire_later(&self) {
+        let incomplete = Rc::clone(&self.incomplete);
+        *self.expiry.borrow_mut() = Some(Task::spawn(async move {
+            sleep(INCOMPLETE_TIMEOUT).await;
+            incomplete.take();
+        }));
+    }
 }
 
 fn malformed(what: &str) -> ReadError {

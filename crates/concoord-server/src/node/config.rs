@@ -13,8 +13,11 @@ use concoord_core::classes::Classes;
 use concoord_core::format::durable::Snapshot;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits;
+use concoord_protocol::message::CacheLimit;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::package_rule::PackageRule;
+
+use crate::storage::BackupTables;
 
 /// Interval between two ticks, by which the replica measures time.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
@@ -114,12 +117,14 @@ impl ObjectSpec {
 }
 
 /// A backup that a new cluster starts with.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Backup {
     /// What the file says about the snapshot.
     pub metadata: SnapshotMetadata,
     /// The state.
     pub snapshot: Snapshot,
+    /// The tables, which `snapshot` lacks.
+    pub tables: Option<BackupTables>,
     /// How a migration to other code reads the state.
     pub fields: FieldMatching,
 }
@@ -149,6 +154,8 @@ pub struct WorkerSpec {
     pub load_timeout: Duration,
     /// How long a call may take before the worker is killed.
     pub apply_timeout: Duration,
+    /// How much memory the objects may take that the store has as well.
+    pub cache: CacheLimit,
 }
 
 impl WorkerSpec {
@@ -169,6 +176,7 @@ impl WorkerSpec {
             commands: commands.collect(),
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),
+            cache: CacheLimit::default(),
         }
     }
 }

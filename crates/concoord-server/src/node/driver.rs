@@ -17,6 +17,7 @@ use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::{Member, ReplicaId, Role, View};
+use concoord_store::Store;
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
@@ -41,7 +42,9 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, stored_class, was_rebuilt};
+use crate::storage::{
+    FolderOwner, Storage, StorageError, StorageEvent, StoreThread, stored_class, was_rebuilt,
+};
 use crate::task::Task;
 
 /// How often the driver yields before a turn at most. It yields again only if that has brought at
@@ -135,6 +138,14 @@ impl Disk {
         Ok(recovered)
     }
 
+    /// Starts the thread of the store. Without a data folder, each incarnation has a new store.
+    fn start_store(&self, inbox: &Inbox) -> io::Result<StoreThread> {
+        match &self.0 {
+            Some(it) => StoreThread::start(it.store().clone(), it.truncator(), inbox.clone()),
+            None => StoreThread::start(Store::in_memory(), |_| {}, inbox.clone()),
+        }
+    }
+
     fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
         self.0.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
     }
@@ -205,6 +216,7 @@ struct Driver {
     peers: Peers,
     processes: ProcessWatch,
     workers: WorkerSwitch,
+    store: StoreThread,
     crash_record: Rc<RefCell<CrashRecord>>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
@@ -233,20 +245,22 @@ impl Driver {
             || config.data_dir.as_deref().and_then(stored_class).is_some();
         let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
         let local_code = Arc::clone(&hosting.code);
-        let mut restore = None;
-        if let Some(backup) = backup {
-            let migrated = local_code::migrate_backup(backup, &config.object, &local_code).await;
-            restore = Some(migrated.map_err(|error| RunError::Stopped(error.to_string()))?);
-        }
-
         let is_first = disk.0.is_none();
         let recovered = disk.open(config)?;
-        if recovered.is_some() && restore.is_some() {
+        if recovered.is_some() && backup.is_some() {
             return Err(RunError::Stopped(
                 "the data folder holds a replica already: name an empty one with --data-dir, or \
                  start that replica with `concoord replica`"
                     .into(),
             ));
+        }
+        let store = disk.start_store(&inbox)?;
+        let mut restore = None;
+        if let Some(backup) = backup {
+            let migrated =
+                local_code::migrate_backup(backup, &config.object, &local_code, &store.shared)
+                    .await;
+            restore = Some(migrated.map_err(|error| RunError::Stopped(error.to_string()))?);
         }
         if let (Some(storage), None) = (&disk.0, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
@@ -277,7 +291,8 @@ impl Driver {
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
         let metrics = Rc::new(Metrics::new(handle.clone()));
-        let (clients, peers, acceptor) = endpoint.attach(&handle, &inbox, &metrics)?;
+        let (clients, peers, acceptor) =
+            endpoint.attach(&handle, &inbox, &metrics, &store.shared)?;
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
         Ok(Self {
@@ -285,7 +300,14 @@ impl Driver {
             clients,
             peers,
             processes: ProcessWatch::new(process, inbox.clone()),
-            workers: WorkerSwitch::new(spec, inbox.clone(), worker, Rc::clone(&crash_record)),
+            workers: WorkerSwitch::new(
+                spec,
+                store.shared.clone(),
+                inbox.clone(),
+                worker,
+                Rc::clone(&crash_record),
+            ),
+            store,
             crash_record,
             local_code,
             inbox,
@@ -442,7 +464,7 @@ impl Driver {
             }
             Action::Contacts(contacts) => self.peers.follow(&contacts),
             Action::Backup(connection, metadata, snapshot) => {
-                self.clients.send_backup(connection, metadata, snapshot);
+                self.clients.send_backup(connection, metadata, snapshot, self.store.shared.clone());
             }
             Action::View(view) => self.audit.change("members", &members_as_json(&view)),
             Action::NewCluster(cluster) => {
@@ -451,6 +473,7 @@ impl Driver {
             Action::WatchProcess(id, process) => self.processes.watch(id, process),
             Action::Persist(persist) => disk.storage().persist(persist),
             Action::Save(snapshot) => disk.storage().save(snapshot),
+            Action::Store(action) => self.store.request(action),
             Action::Serving => {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();

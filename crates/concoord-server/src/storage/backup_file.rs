@@ -1,12 +1,16 @@
 //! Reads a file of `concoord snapshot save`, and checks its signature.
 
+use std::fmt;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use concoord_auth::{KeyStore, Signature, Signed};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::format::snapshot_file::{self, SnapshotError};
 use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::version::Version;
+use concoord_store::{Import, Store, View};
 
 /// Maximum bytes of one read.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -18,9 +22,49 @@ pub struct BackupFile {
     pub metadata: SnapshotMetadata,
     /// The state.
     pub snapshot: Snapshot,
+    /// The bytes of the hosted objects, or those of the tables.
+    pub content_bytes: Option<u64>,
+    /// The tables, which `snapshot` lacks. A backup of version 1 has none.
+    pub tables: Option<BackupTables>,
     /// The id of the key that has signed the backup, if the key file contains it. Without one, the
     /// backup may be forged, and can run code.
     pub signer: Option<String>,
+}
+
+/// The file of a backup.
+pub trait BackupInput: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> BackupInput for T {}
+
+/// The tables of a backup that was checked. They may not fit into memory, so they are read again.
+pub struct BackupTables {
+    file: Box<dyn BackupInput>,
+    bytes: u64,
+    /// Shows whether the file has changed since its signature was checked.
+    hash: Digest,
+}
+
+impl fmt::Debug for BackupTables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupTables").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+impl BackupTables {
+    /// Writes the tables into drafts of a store.
+    pub(crate) fn import(mut self, store: Store) -> Result<View, SnapshotError> {
+        self.file.rewind()?;
+        let mut reader = BufReader::with_capacity(BUFFER_BYTES, self.file.take(self.bytes));
+        let (mut import, mut hash) = (Import::new(store), Context::new(&SHA256));
+        snapshot_file::read_in_parts(&mut reader, self.bytes, |_, part| {
+            hash.update(part);
+            import.push(part).map_err(io::Error::other)
+        })?;
+        if hash.finish().as_ref() != self.hash.as_ref() {
+            return Err(io::Error::other("the file has changed while it was read").into());
+        }
+        Ok(import.finish().map_err(io::Error::other)?)
+    }
 }
 
 /// Why a backup can't be used. The text follows the name of the file.
@@ -42,18 +86,31 @@ impl BackupFile {
     ///
     /// # Errors
     /// If it is not exactly what was written.
-    pub fn read(mut opened: impl Read + Seek, key_file: &Path) -> Result<Self, BackupFileError> {
+    pub fn read(
+        mut opened: impl BackupInput + 'static,
+        key_file: &Path,
+    ) -> Result<Self, BackupFileError> {
         let bytes = opened.seek(SeekFrom::End(0))?;
         let signature = Signature::read(&mut opened)?;
         let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
-        let reader = BufReader::with_capacity(BUFFER_BYTES, opened.take(bytes));
+        let reader = BufReader::with_capacity(BUFFER_BYTES, (&mut opened).take(bytes));
 
         // Without a file of keys, none of them has signed the backup.
         let keys = KeyStore::load(key_file).ok();
         let signed_by = signature.as_ref().zip(keys.as_ref());
         let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
         let mut signed = Signed::new(signer, reader);
-        let (metadata, snapshot) = snapshot_file::read(&mut signed, bytes).map_err(|error| {
+        let (mut block, mut content_bytes, mut hash) = (Vec::new(), 0, Context::new(&SHA256));
+        let read = snapshot_file::read_in_parts(&mut signed, bytes, |state, part| {
+            content_bytes += part.len() as u64;
+            if Snapshot::version_of(state) < Version::V2 {
+                block.extend_from_slice(part);
+            } else {
+                hash.update(part);
+            }
+            Ok(())
+        });
+        let (metadata, mut snapshot) = read.map_err(|error| {
             BackupFileError::Flawed(match error {
                 SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     format!("it is incomplete: it ends at byte {bytes}")
@@ -67,6 +124,17 @@ impl BackupFile {
         if signer.is_some() && !signature.is_some_and(|signature| signed.is_genuine(&signature)) {
             return Err(BackupFileError::Changed);
         }
-        Ok(Self { metadata, snapshot, signer: signer.map(|key| key.public().id()) })
+        let content_bytes = snapshot.content.block().map(|_| content_bytes);
+        let has_tables = content_bytes.is_some() && snapshot.version() >= Version::V2;
+        snapshot.content = content_bytes.filter(|_| !has_tables).map(|_| block.into()).into();
+        let tables =
+            has_tables.then(|| BackupTables { file: Box::new(opened), bytes, hash: hash.finish() });
+        Ok(Self {
+            metadata,
+            snapshot,
+            content_bytes,
+            tables,
+            signer: signer.map(|key| key.public().id()),
+        })
     }
 }

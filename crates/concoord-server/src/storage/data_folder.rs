@@ -26,6 +26,9 @@ pub(super) const CRASH_RECORD: &str = "lock.tmp";
 const IDENTITY: &str = "identity";
 const LOG: &str = "log-";
 const SNAPSHOT: &str = "snapshot-";
+/// Prefix of the files of a store. Each identity has other names, since a discarded replica may still
+/// have its files open.
+const STORE: &str = "store-";
 /// Prefix of the folders that [`DataFolder::set_aside`] creates.
 const DAMAGED: &str = "damaged-";
 /// The folder with the state of a discarded replica. See `discard.rs`.
@@ -79,6 +82,7 @@ pub(super) struct Content {
     /// The numbers of the segments, in ascending order.
     pub(super) segments: Vec<u64>,
     snapshots: Vec<u64>,
+    pub(super) stores: Vec<PathBuf>,
     /// Unfinished files of an earlier process.
     temporary: Vec<PathBuf>,
     /// The greatest number of a `damaged-N` folder.
@@ -150,6 +154,11 @@ impl DataFolder {
         self.path.join(format!("{SNAPSHOT}{index}"))
     }
 
+    /// Returns the main file of the store of that identity. The names of its others begin with this.
+    pub(super) fn store(&self, identity: &Identity) -> PathBuf {
+        self.path.join(format!("{STORE}{:016x}", identity.wal.data))
+    }
+
     pub(super) fn content(&self) -> Result<Content, StorageError> {
         Self::content_of(&self.path)
     }
@@ -191,7 +200,10 @@ impl DataFolder {
         }
         if !content.identity {
             // The identity is written before anything else, so the folder must be empty.
-            if !content.segments.is_empty() || !content.snapshots.is_empty() {
+            if !content.segments.is_empty()
+                || !content.snapshots.is_empty()
+                || !content.stores.is_empty()
+            {
                 return Err(self.damaged("the file identity is missing"));
             }
             return self.create_identity(owner, &[]);
@@ -290,7 +302,7 @@ impl DataFolder {
         for index in &content.snapshots {
             move_file(&self.snapshot(*index), to)?;
         }
-        for path in &content.temporary {
+        for path in content.stores.iter().chain(&content.temporary) {
             move_file(path, to)?;
         }
         sync_folder(to, Kind::Identity)?;
@@ -341,6 +353,8 @@ impl Content {
             self.snapshots.push(index);
         } else if let Some(number) = number(name, DAMAGED) {
             self.last_damaged = self.last_damaged.max(number);
+        } else if is_store(name) {
+            self.stores.push(folder.join(name));
         } else if name == IDENTITY {
             self.identity = true;
         } else {
@@ -348,6 +362,14 @@ impl Content {
         }
         true
     }
+}
+
+fn is_store(name: &str) -> bool {
+    let parts = name.strip_prefix(STORE).and_then(|rest| rest.split_at_checked(16));
+    parts.is_some_and(|(id, suffix)| {
+        id.bytes().all(|digit| digit.is_ascii_hexdigit())
+            && ["", "-wal", "-journal"].contains(&suffix)
+    })
 }
 
 /// Returns the number after the prefix of a file name. It must have the form that this program

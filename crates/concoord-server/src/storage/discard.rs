@@ -4,7 +4,7 @@
 //!
 //! 1. Write the identity of the old replica to `discarding/was`.
 //! 2. Replace `identity` by that of the new replica. This decides to which one the folder belongs.
-//! 3. Move `log-*` and `snapshot-*` to `discarding/`.
+//! 3. Move `log-*`, `snapshot-*` and `store-*` to `discarding/`.
 //! 4. Rename `discarding/` to `discarded/`.
 //!
 //! After a crash before step 2, the next start deletes `discarding/`: the folder still belongs to
@@ -18,7 +18,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::data_folder::{DISCARDED, DISCARDING, DataFolder, WAS};
+use super::data_folder::{Content, DISCARDED, DISCARDING, DataFolder, WAS};
 use super::file_io::{Kind, delete, maybe_fail, sync_folder, write_whole};
 use super::storage_error::StorageError;
 
@@ -28,7 +28,7 @@ impl DataFolder {
     pub(super) fn begin_discard(&self) -> Result<(), StorageError> {
         let identity = self.read_identity()?;
         let empty = self.snapshots().map_err(|error| self.failed(error))?.is_empty();
-        if !identity.used || empty {
+        if !identity.used || empty && self.content()?.stores.is_empty() {
             return Ok(());
         }
         create_discarding(self.path(), &identity.text()).map_err(|error| self.failed(error))
@@ -40,14 +40,13 @@ impl DataFolder {
         if !discarding.exists() {
             return Ok(());
         }
-        let segments = self.content()?.segments;
-        self.move_to_discarded(&discarding, &segments).map_err(|error| self.failed(error))
+        self.move_to_discarded(&discarding, self.content()?).map_err(|error| self.failed(error))
     }
 
-    fn move_to_discarded(&self, discarding: &Path, segments: &[u64]) -> io::Result<()> {
+    fn move_to_discarded(&self, discarding: &Path, content: Content) -> io::Result<()> {
         let snapshots = self.snapshots()?.into_iter().map(|index| self.snapshot(index));
-        let segments = segments.iter().map(|number| self.segment(*number));
-        for path in snapshots.chain(segments) {
+        let segments = content.segments.iter().map(|number| self.segment(*number));
+        for path in snapshots.chain(segments).chain(content.stores) {
             maybe_fail("move", Kind::Discarded)?;
             fs::rename(&path, discarding.join(path.file_name().unwrap_or_default()))?;
         }

@@ -21,6 +21,7 @@ pub(super) enum Kind {
     Identity,
     Segment,
     Snapshot,
+    Store,
     /// The state of a discarded replica.
     Discarded,
 }

@@ -163,6 +163,9 @@ impl LogWriter {
                 self.full_reason = None;
             }
             ToLogWriter::Truncate(index) => self.truncate(index),
+            ToLogWriter::Checkpointed(index) => {
+                self.send_to_snapshot_writer(ToSnapshotWriter::DeleteBefore(index));
+            }
             ToLogWriter::Full(reason) => self.full_reason = Some(reason),
             ToLogWriter::Failed(reason) => return Err(reason),
             ToLogWriter::Stop => return Ok(true),

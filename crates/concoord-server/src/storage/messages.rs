@@ -33,6 +33,8 @@ pub(super) enum ToLogWriter {
     /// The snapshot at this index is persisted, and older ones are deleted. The segments that it
     /// covers can be deleted, too.
     Truncate(u64),
+    /// The store has the checkpoint at this index.
+    Checkpointed(u64),
     /// The disk is full. The other thread tries again.
     Full(String),
     /// The other thread failed for another reason, and the log writer must stop.

@@ -7,8 +7,10 @@ use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::snapshot_file::{self, SnapshotError};
 use concoord_core::format::wal::{self, Log, Scan, ScanError, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
+use concoord_sqlite::Sqlite;
+use concoord_store::{Store, StoreError};
 
-use super::data_folder::{DataFolder, Identity};
+use super::data_folder::{Content, DataFolder, Identity};
 use super::file_io::{Buffer, Kind, Segment, delete, read_segment, sync_folder};
 use super::storage_error::StorageError;
 
@@ -39,12 +41,10 @@ impl FolderState {
 pub(super) fn recover(
     folder: &DataFolder,
     identity: &Identity,
+    store: &Store,
 ) -> Result<FolderState, StorageError> {
-    if !identity.used {
-        return Ok(FolderState::new(identity));
-    }
     let log = read_log(folder, identity.wal)?;
-    let Some(snapshot) = read_snapshot(folder, &log.records)? else {
+    let Some(snapshot) = read_snapshot(folder, store, &log.records)? else {
         return Ok(FolderState::new(identity));
     };
     check_continuity(folder, &snapshot, &log.records)?;
@@ -59,13 +59,27 @@ pub(super) fn recover(
     })
 }
 
-/// Deletes the log and the snapshots of an earlier replica.
-pub(super) fn clear(folder: &DataFolder) -> Result<(), StorageError> {
-    let segments = folder.content()?.segments;
-    delete_all(folder, &segments).map_err(|error| folder.failed(error))
+/// Opens the store of that identity. It has no file before its first write.
+pub(super) fn open_store(folder: &DataFolder, identity: &Identity) -> Result<Store, StorageError> {
+    Store::open(Sqlite::new(folder.store(identity))).map_err(|error| unusable(folder, &error))
 }
 
-fn delete_all(folder: &DataFolder, segments: &[u64]) -> io::Result<()> {
+fn unusable(folder: &DataFolder, error: &StoreError) -> StorageError {
+    match error {
+        StoreError::Damaged(_) => folder.damaged(&error.to_string()),
+        StoreError::Full(_) | StoreError::Failed(_) => {
+            StorageError::new(folder.path(), format!(": {error}"))
+        }
+    }
+}
+
+/// Deletes the log, the snapshots and the store of an earlier replica.
+pub(super) fn clear(folder: &DataFolder) -> Result<(), StorageError> {
+    delete_all(folder, &folder.content()?).map_err(|error| folder.failed(error))
+}
+
+fn delete_all(folder: &DataFolder, Content { segments, stores, .. }: &Content) -> io::Result<()> {
+    stores.iter().try_for_each(|path| delete(path, Kind::Store))?;
     for index in folder.snapshots()? {
         delete(&folder.snapshot(index), Kind::Snapshot)?;
     }
@@ -106,8 +120,13 @@ fn read_log(folder: &DataFolder, wal: wal::Folder) -> Result<Log, StorageError> 
 /// deleted before the log after it.
 fn read_snapshot(
     folder: &DataFolder,
+    store: &Store,
     records: &[Record],
 ) -> Result<Option<Snapshot>, StorageError> {
+    // Once there is a checkpoint, no snapshot file is newer.
+    if let Some(head) = store.head().map_err(|error| unusable(folder, &error))? {
+        return Ok(Some(head.into()));
+    }
     let snapshots = folder.snapshots().map_err(|error| folder.failed(error))?;
     let mut unreadable = None;
     for index in snapshots.into_iter().rev() {
@@ -134,7 +153,7 @@ fn read_snapshot(
     if records.iter().all(|record| record.kind == RecordKind::HardState) {
         return Ok(None);
     }
-    Err(folder.damaged("the snapshot (snapshot-*) is missing"))
+    Err(folder.damaged("the state (store-* or snapshot-*) is missing"))
 }
 
 fn read_one(folder: &DataFolder, index: u64) -> Result<Snapshot, SnapshotError> {

@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::format::snapshot_file;
 use concoord_protocol::message::SnapshotMetadata;
+use concoord_store::{Store, StoreError};
+use rustix::io::Errno;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::{DataFolder, FolderOwner};
@@ -17,6 +19,7 @@ use super::discard::delete_discarded;
 use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, write_whole};
 use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
 use super::segment_allocator::RETRY;
+use super::store_thread::commit;
 use crate::date::wall_ms;
 
 /// Number of unsynced bytes after which a snapshot is synced. Frequent syncs keep the disk's queue
@@ -25,6 +28,7 @@ const SYNC_BYTES: usize = 8 << 20;
 
 pub(super) struct SnapshotWriter {
     folder: Arc<DataFolder>,
+    store: Store,
     metadata: SnapshotMetadata,
     log_writer: Sender<ToLogWriter>,
     events: UnboundedSender<StorageEvent>,
@@ -36,6 +40,7 @@ pub(super) struct SnapshotWriter {
 impl SnapshotWriter {
     pub(super) fn new(
         folder: Arc<DataFolder>,
+        store: Store,
         owner: &FolderOwner,
         log_writer: Sender<ToLogWriter>,
         events: UnboundedSender<StorageEvent>,
@@ -48,14 +53,14 @@ impl SnapshotWriter {
             recovery_epoch: 0,
             written_ms: 0,
         };
-        Self { folder, metadata, log_writer, events, stopping, pending: VecDeque::new() }
+        Self { folder, store, metadata, log_writer, events, stopping, pending: VecDeque::new() }
     }
 
     /// Serves requests until the log writer has ended.
     pub(super) fn run(mut self, requests: &Receiver<ToSnapshotWriter>) {
         while let Some(next) = self.pending.pop_front().or_else(|| requests.recv().ok()) {
             if self.stopping.load(Ordering::Relaxed) {
-                return;
+                break;
             }
             match next {
                 ToSnapshotWriter::Save(snapshot) => self.save(&snapshot),
@@ -63,6 +68,8 @@ impl SnapshotWriter {
                 ToSnapshotWriter::DeleteBefore(index) => self.delete_before(index),
             }
         }
+        // Other threads may still have the store when the folder is unlocked.
+        self.store.close();
     }
 
     fn save(&self, snapshot: &Snapshot) {
@@ -95,6 +102,12 @@ impl SnapshotWriter {
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
+        if let Some(checkpoint) = snapshot.as_checkpoint() {
+            return commit(&self.store, &checkpoint).map(drop).map_err(|error| match error {
+                StoreError::Full(_) => Errno::NOSPC.into(),
+                StoreError::Damaged(_) | StoreError::Failed(_) => io::Error::other(error),
+            });
+        }
         let metadata = SnapshotMetadata { written_ms: wall_ms(), ..self.metadata.clone() };
         write_whole(&self.folder.snapshot(snapshot.index), Kind::Snapshot, |file| {
             let mut to =

@@ -195,20 +195,20 @@ fn written_keys_include_the_cleared_ones(place: Place) {
     let store = place.store();
     fill(&store, 0..4500, 1).unwrap();
     let table = head(&store).tables()["t"].clone();
-    assert_eq!(table.take_written(), set(vec![]));
+    let follower = table.follow();
     fill(&store, [1, 2], 1).unwrap();
     let mut checkpoint = next_checkpoint(&store).unwrap();
     checkpoint.changes.of("t").delete(vec![0, 0, 0, 3]);
     store.commit(&checkpoint).unwrap();
-    assert_eq!(table.take_written(), set(vec![1, 2, 3]));
-    assert_eq!(table.take_written(), set(vec![]));
+    assert_eq!(follower.take(), set(vec![1, 2, 3]));
+    assert_eq!(follower.take(), set(vec![]));
 
     checkpoint.changes.of("t").clear(vec![0, 0]);
     assert_eq!(store.commit(&checkpoint).unwrap().0["t"].records, 0);
-    assert!(table.take_written() == set((0..4500).filter(|key| *key != 3).collect()));
-    table.ignore_written();
+    assert!(follower.take() == set((0..4500).filter(|key| *key != 3).collect()));
+    let next = table.follow();
     fill(&store, [1], 1).unwrap();
-    assert_eq!(table.take_written(), set(vec![]));
+    assert_eq!((follower.take(), next.take()), (set(vec![]), set(vec![1])));
 }
 
 fn table_is_deleted_only_after_its_last_handle(place: Place) {

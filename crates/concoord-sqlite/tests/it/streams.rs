@@ -38,7 +38,6 @@ fn stream(export: &mut Export) -> Vec<u8> {
         stream.extend_from_slice(&next);
     }
     assert_eq!(stream.len() as u64, export.size());
-    assert!(stream.starts_with(export.start()));
     stream
 }
 

@@ -36,7 +36,12 @@ fn written(input: &mut Input<'_>) {
     let object = [None, Some(Bytes::from(vec![input.byte(); input.below(5000)]))];
     let [none, some] = object;
     let object = if input.below(2) == 0 { none } else { some };
-    let snapshot = Snapshot { index: input.any_number(), term: input.any_number(), state, object };
+    let snapshot = Snapshot {
+        index: input.any_number(),
+        term: input.any_number(),
+        state,
+        content: object.into(),
+    };
     let mut file = Vec::new();
     write(&metadata, &snapshot, &mut file).expect("memory takes all bytes");
     let whole = file.clone();

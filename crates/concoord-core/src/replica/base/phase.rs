@@ -61,6 +61,10 @@ pub(crate) enum RejoinReason {
     CallRanElsewhere,
     /// No worker can be started here.
     NoWorker,
+    /// The store does not contain what was written.
+    StoreDamaged,
+    /// The store has other records than those of a majority.
+    StoreDiffers,
 }
 
 impl fmt::Display for RejoinReason {
@@ -71,6 +75,10 @@ impl fmt::Display for RejoinReason {
             }
             Self::CallRanElsewhere => {
                 "a call crashed here that ran elsewhere; joining again to install their state"
+            }
+            Self::StoreDamaged => "this replica copies the state from the others",
+            Self::StoreDiffers => {
+                "the store has other records than the majority; this replica copies the state from them"
             }
             Self::NoWorker => "no worker can be started for the object; joining again when one can",
         })

@@ -41,6 +41,7 @@ impl RequestKey {
             | Command::Checkpoint(_)
             | Command::Skip(..)
             | Command::EndUpgrade(..)
+            | Command::PauseForUpgrade(_)
             | Command::Wake => None,
         }
     }

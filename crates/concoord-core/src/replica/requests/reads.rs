@@ -148,8 +148,8 @@ impl Reads {
     /// Takes the reads that the worker must run now, up to its limit.
     pub(super) fn take_hosted(&mut self, machine: &mut Machine) -> Vec<HostedCall> {
         let mut calls = Vec::new();
-        // Reads wait during an upgrade, since they must see the effects of the deferred calls.
-        while machine.pending_upgrade().is_none()
+        // Reads wait during the pause of an upgrade, since they must see the effects of the deferred calls.
+        while !machine.state().is_paused()
             && self.hosted_bytes < HOSTED_READS_BYTES_MAX
             && let Some((connection, call)) = self.waiting.pop_front()
         {

@@ -1,144 +1,294 @@
-//! Checkpoints and the fallback snapshot, for states that contain sets.
+//! Checkpoints: how the changes of the state reach the store.
 //!
-//! The iteration order of a Python set depends on its history. A replica that starts from a
-//! snapshot would iterate differently from one that has run all calls, and their objects would
-//! diverge. If a state contains sets, replicas therefore capture it at the same index, which the
-//! log names ([`Command::Checkpoint`]), and there each worker reloads its own snapshot.
+//! # Problem
 //!
-//! A checkpoint needs a quorum, and the quorum may need the very replica that waits for a snapshot.
-//! So each replica with a worker keeps its last snapshot and, if its state contains sets, the log
-//! after it. If no new snapshot is ready within [`FALLBACK_AFTER`], the leader sends this *fallback
-//! snapshot*. It also does so for a state without sets, if it still has the log after the fallback.
+//! The log can be deleted only up to a state that the replica has saved. Saving must cost what has
+//! changed, and must not stop calls. The state has two owners, the state machine and the worker, and
+//! the worker may be many entries behind. Saving also changes hosted objects: a Python set that is
+//! loaded again iterates in another order. So all replicas must save at the same entries.
+//!
+//! # Steps
+//!
+//! 1. The log names the entries. The leader proposes [`Command::Checkpoint`] when enough has
+//!    changed. An entry that adds a member, raises the version or advances an upgrade is a
+//!    checkpoint as well.
+//! 2. After such an entry, the state machine hands over its changed records. The worker is asked for
+//!    its own, behind the steps that it has yet to run.
+//! 3. Results of those steps arrive later. The checkpoint lists them beside the state, and a replica
+//!    that starts from it records them first.
+//! 4. The worker encodes each changed object, and replaces it by what it loads from that record.
+//! 5. The store writes both parts and the index in one transaction, in its own thread. Checkpoints
+//!    that have waited for it are merged.
+//! 6. The worker is told, and may forget the records. The log before the checkpoint can go.
+//!
+//! # Invariants
+//!
+//! - The store has the state after one entry, and that entry is a checkpoint.
+//! - No change is lost: those of an incomplete checkpoint are part of the next complete one.
+//! - The store gets checkpoints in order, one at a time, and only after the snapshot that they
+//!   continue.
+//! - Whether a replica stores a checkpoint affects no result. Only the entry does.
+//! - Replicas have the same keys and versions at a checkpoint. `digests` compares them.
+//!
+//! # Failures
+//!
+//! - The replica crashes: it starts from the last stored checkpoint, and applies the log after it.
+//! - The worker crashes: a new one starts from its last complete checkpoint, once that is stored.
+//! - An object can't be encoded: the checkpoint is incomplete, and the log stays.
+//! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
+//!   replica takes no further calls.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use concoord_protocol::limits::CHECKPOINT_LOG_BYTES;
-use concoord_protocol::message::SnapshotId;
+use concoord_protocol::limits::{CHECKPOINT_CALLS, CHECKPOINT_ENTRY_BYTES, UNSTORED_BYTES_MAX};
+use concoord_store::{Changes, Checkpoint, NamedChanges, Table, Tables};
 
-use super::{Capture, Snapshots};
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
-use crate::machine::Machine;
-use crate::raft::{Consensus, SnapshotPosition};
-use crate::replica::base::Capturing;
-use crate::replica::events::{Action, WorkerAction};
+use crate::format::wal::BLOCK;
+use crate::machine::{CapturedState, StepResult, TABLE};
+use crate::replica::base::{Capturing, Facts};
+use crate::replica::events::{Action, StoreAction, WorkerAction};
 
 /// A checkpoint that is not applied within this time is proposed again.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a peer waits for a new snapshot before it gets the last one and a longer log.
-const FALLBACK_AFTER: Duration = Duration::from_secs(1);
+/// Approximate memory of an entry in the log, besides its commands.
+const ENTRY_BYTES: usize = 256;
 
-/// The shortest time between two checkpoints that only replace an old one. Calls wait for each
-/// attempt, also if the state can't be written.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    /// The table of the state machine.
+    table: Table,
+    /// Those that wait for the worker, in order.
+    open: VecDeque<Open>,
+    /// The state machine's changes of incomplete ones.
+    carried: Changes,
+    /// The complete ones that wait for the store, merged.
+    ready: Option<Complete>,
+    writing: Writing,
+    /// The number of the write to the disk that puts the last snapshot into the store.
+    installing: Option<u64>,
+    /// The index of the state in the store, if that belongs to this log.
+    stored: Option<u64>,
+    schedule: Schedule,
+}
 
-impl Snapshots {
-    /// The worker found sets in its state. If it was to write a snapshot, that is of no use.
-    pub(crate) fn handle_sets_found(&mut self, id: SnapshotId, parts: &mut Capturing<'_>) {
-        self.checkpoints.has_sets = true;
-        self.checkpoints.is_wanted = true;
-        if self.capture.as_ref().is_some_and(|capture| id == SnapshotId::Core(capture.number)) {
-            self.discard();
-            parts.consensus.abandon_snapshot();
-        }
-        self.keep_log(parts);
+/// What the store is doing.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Writing {
+    #[default]
+    Nothing,
+    Checkpoint {
+        index: u64,
+        number: Option<u64>,
+    },
+    /// A checkpoint of a state that a snapshot has replaced since.
+    Outdated,
+}
+
+struct Open {
+    /// Steps with a lower number come before it.
+    number: u64,
+    index: u64,
+    term: u64,
+    state: CapturedState,
+    changes: Changes,
+    has_worker: bool,
+}
+
+struct Complete {
+    /// `None` for a snapshot, of which the worker has written nothing.
+    number: Option<u64>,
+    checkpoint: Checkpoint,
+    /// Approximate memory of the changes.
+    bytes: usize,
+}
+
+/// When to propose the next one.
+#[derive(Default)]
+struct Schedule {
+    /// What was applied since the last one: calls, bytes in memory, and bytes on disk.
+    calls: usize,
+    bytes: usize,
+    disk_bytes: usize,
+    /// The size of the largest record of the last one.
+    largest_record: usize,
+    is_wanted: bool,
+    proposed: Option<Duration>,
+}
+
+/// When checkpoints are made.
+impl Checkpoints {
+    /// Counts an applied entry with so many commands and bytes.
+    pub(super) const fn count(&mut self, commands: usize, bytes: usize) {
+        self.schedule.calls += commands;
+        self.schedule.bytes += bytes + ENTRY_BYTES;
+        self.schedule.disk_bytes += bytes.next_multiple_of(BLOCK);
     }
 
-    /// Whether the state has contained sets, here or on the replica that it came from.
-    pub(super) fn has_sets(&self, machine: &Machine) -> bool {
-        machine.has_worker() && (self.checkpoints.has_sets || machine.state().last_checkpoint > 0)
+    /// This replica needs a checkpoint at that index or a later one.
+    pub(super) fn want(&mut self, index: u64) {
+        self.schedule.is_wanted |= self.latest().is_none_or(|latest| latest < index);
+    }
+
+    /// The worker has many changed objects. It may not have reached the last checkpoint yet.
+    pub(super) fn worker_is_due(&mut self, facts: Facts<'_>) {
+        self.schedule.is_wanted |= self.open.is_empty() && facts.is_serving_leader();
     }
 
     /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
-    pub(crate) fn propose_checkpoint(
-        &mut self,
-        machine: &Machine,
-        now: Duration,
-    ) -> Option<Command> {
-        let checkpoints = &mut self.checkpoints;
-        if !checkpoints.is_wanted || machine.pending_upgrade().is_some() {
-            return None;
-        }
+    pub(super) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
+        let schedule = &mut self.schedule;
+        // A large object is written as a whole. So it is written less often.
+        let factor = 1 + schedule.largest_record / (CHECKPOINT_ENTRY_BYTES / 4);
+        let is_due = schedule.calls / factor >= CHECKPOINT_CALLS
+            || schedule.bytes / factor >= CHECKPOINT_ENTRY_BYTES
+            || schedule.disk_bytes >= facts.config.snapshot_bytes.max(schedule.largest_record);
+        let is_needed =
+            schedule.is_wanted || is_due && self.open.is_empty() && facts.is_serving_leader();
         // The last proposal may still be committed.
-        if checkpoints.proposed.is_some_and(|at| now < at + CHECKPOINT_TIMEOUT) {
+        if !is_needed || schedule.proposed.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT) {
             return None;
         }
-        checkpoints.proposed = Some(now);
-        Some(Command::Checkpoint(machine.state().last_checkpoint))
+        schedule.proposed = Some(facts.now());
+        Some(Command::Checkpoint(facts.machine.state().last_checkpoint))
     }
+}
 
-    /// Applies the checkpoint in the entry of that index and term: the worker writes its
-    /// state and reloads it.
-    pub(crate) fn apply_checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
-        self.checkpoints.is_wanted = false;
-        self.checkpoints.proposed = None;
-        let number = parts.machine.next_number();
-        let position = parts.consensus.begin_snapshot_at(at, &parts.machine.state().view);
-        // A capture that is under way contains sets, too.
-        let before = self.capture.take();
-        let save = self.is_save_due(parts) || before.is_some_and(|capture| capture.save);
-        let has_new_code = self.capture_started(save, parts);
-        let state = parts.machine.capture();
-        self.capture = Some(Capture { number, position, state, save, has_new_code });
-        let checkpoint = WorkerAction::Checkpoint(SnapshotId::Core(number), parts.view().version);
-        parts.actions.push(Action::Worker(checkpoint));
-    }
-
-    /// Sets the snapshot that a peer gets if no newer one is ready in time.
-    pub(crate) fn set_fallback(
-        &mut self,
-        fallback: Option<(SnapshotPosition, Snapshot)>,
-        parts: &mut Capturing<'_>,
-    ) {
-        // Without hosted objects a new snapshot is ready at once.
-        self.fallback = if parts.machine.has_worker() { fallback } else { None };
-        self.keep_log(parts);
-    }
-
-    /// Keeps the log after the fallback snapshot, for a peer that starts from it.
-    pub(crate) fn keep_log(&self, parts: &mut Capturing<'_>) {
-        // Without sets, a new snapshot needs no quorum.
-        let is_needed = self.has_sets(parts.machine);
-        let fallback = if is_needed { self.fallback.as_ref() } else { None };
-        parts.consensus.keep_after(fallback.map(|(position, _)| position.index));
-    }
-
-    /// Returns the fallback snapshot, if the log still contains all entries after it.
-    fn usable_fallback(&self, consensus: &Consensus) -> Option<&(SnapshotPosition, Snapshot)> {
-        let fallback = self.fallback.as_ref()?;
-        consensus.has_log_after(fallback.0.index).then_some(fallback)
-    }
-
-    /// Offers the fallback snapshot to a peer that has waited for a new one for too long.
-    pub(super) fn offer_fallback(&mut self, parts: &mut Capturing<'_>) {
-        let now = parts.clock.now();
-        let since = *self.peer_waits_since.get_or_insert(now);
-        if now < since + FALLBACK_AFTER {
-            return;
-        }
-        if let Some((position, snapshot)) = self.usable_fallback(parts.consensus).cloned() {
-            self.offer(position, snapshot, parts);
+/// The way of a checkpoint.
+impl Checkpoints {
+    /// Begins the checkpoint after the entry with that index and term.
+    pub(super) fn begin(&mut self, (index, term): (u64, u64), parts: &mut Capturing<'_>) {
+        self.schedule =
+            Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
+        let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
+        let (state, changes) = parts.machine.checkpoint(index);
+        self.open.push_back(Open { number, index, term, state, changes, has_worker });
+        if has_worker {
+            parts.actions.push(Action::Worker(WorkerAction::SaveChanges(number)));
         }
     }
 
-    /// While there is a quorum, replaces a checkpoint that is missing or whose log has grown long.
-    pub(crate) fn renew_checkpoint(&mut self, parts: &Capturing<'_>) {
-        if !self.has_sets(parts.machine)
-            || !parts.consensus.is_leader()
-            || self.is_pausing(parts.clock.now())
+    /// Adds the result of the step with that number to the checkpoints after it.
+    pub(super) fn record(&mut self, number: u64, result: &StepResult) {
+        for open in self.open.iter_mut().filter(|open| number < open.number) {
+            open.state.late.push(result.clone());
+        }
+    }
+
+    /// Takes the first open checkpoint, unless it comes after that number.
+    fn take_open(&mut self, number: u64) -> Option<Open> {
+        self.open.front().filter(|open| open.number <= number)?;
+        self.open.pop_front()
+    }
+
+    /// Gives up the checkpoints up to that number.
+    pub(super) fn abandon(&mut self, number: u64) {
+        while let Some(open) = self.take_open(number) {
+            self.carried.merge(open.changes);
+        }
+    }
+
+    /// Completes the checkpoint with that number by the tables and the changes of the worker.
+    pub(super) fn complete(&mut self, number: u64, mut tables: Tables, mut changes: NamedChanges) {
+        // A worker that an upgrade has replaced may not have answered the earlier ones.
+        self.abandon(number - 1);
+        let Some(mut open) = self.take_open(number) else { return };
+        self.carried.merge(open.changes);
+        tables.insert(TABLE.into(), self.table.clone());
+        *changes.of(TABLE) = std::mem::take(&mut self.carried);
+        self.schedule.largest_record = changes.sizes().max().unwrap_or(0);
+        let mut bytes = changes.sizes().sum();
+        let Open { index, term, .. } = open;
+        let mut checkpoint =
+            Checkpoint { index, term, state: open.state.encode(), tables, changes };
+        if let Some(earlier) = self.ready.take() {
+            checkpoint = earlier.checkpoint.then(checkpoint);
+            bytes += earlier.bytes;
+        }
+        self.ready = Some(Complete { number: Some(number), checkpoint, bytes });
+    }
+
+    /// Passes the complete checkpoints to the store, if that is idle.
+    pub(super) fn turn(&mut self, parts: &mut Capturing<'_>) {
+        // The last worker of a cluster may still owe results.
+        let (unfinished, _) = parts.machine.steps().numbers();
+        let is_complete =
+            |open: &&Open| !open.has_worker && unfinished.is_none_or(|first| first > open.number);
+        if let Some(open) = self.open.iter().rfind(is_complete) {
+            self.complete(open.number, Tables::new(), NamedChanges::default());
+        }
+        if self.writing == Writing::Nothing
+            && self.installing.is_none()
+            && let Some(Complete { number, checkpoint, .. }) = self.ready.take()
         {
-            return;
+            self.writing = Writing::Checkpoint { index: checkpoint.index, number };
+            parts.actions.push(Action::Store(StoreAction::Commit(checkpoint)));
         }
-        // The last attempt may have failed: don't stop the calls again at once.
-        let now = parts.clock.now();
-        if self.checkpoints.renewed.is_some_and(|renewed| now < renewed + RENEW_INTERVAL) {
-            return;
+    }
+
+    /// The store has written a checkpoint. Returns whether it belongs to the present state.
+    pub(super) fn written(&mut self, parts: &mut Capturing<'_>) -> bool {
+        let Writing::Checkpoint { index, number } = std::mem::take(&mut self.writing) else {
+            return false;
+        };
+        self.stored = Some(index);
+        let for_worker = number.filter(|_| parts.machine.has_worker());
+        parts.actions.extend(for_worker.map(|number| Action::Worker(WorkerAction::Stored(number))));
+        true
+    }
+}
+
+/// Snapshots that replace the state.
+impl Checkpoints {
+    /// The replica continues from that snapshot. A durable one finds it in its store, or persists it.
+    pub(super) fn restart(&mut self, snapshot: &Snapshot, is_durable: bool) {
+        let writing =
+            if self.writing == Writing::Nothing { self.writing } else { Writing::Outdated };
+        *self = Self { writing, installing: self.installing, ..Self::default() };
+        let Content::Tables(view) = &snapshot.content else { return };
+        self.table = view.tables().get(TABLE).cloned().unwrap_or_default();
+        if is_durable {
+            self.stored = Some(snapshot.index);
+        } else {
+            let checkpoint = snapshot.as_checkpoint();
+            self.ready =
+                checkpoint.map(|checkpoint| Complete { number: None, checkpoint, bytes: 0 });
         }
-        let is_log_short = parts.consensus.bytes() < CHECKPOINT_LOG_BYTES;
-        if self.usable_fallback(parts.consensus).is_none() || !is_log_short {
-            self.checkpoints.renewed = Some(now);
-            self.checkpoints.is_wanted = true;
-        }
+    }
+
+    /// The write with that number persists a snapshot with tables.
+    pub(super) const fn installs(&mut self, number: u64) {
+        self.installing = Some(number);
+    }
+
+    /// All writes up to that number are persisted.
+    pub(super) fn persisted(&mut self, number: u64) {
+        self.installing.take_if(|write| *write <= number);
+    }
+
+    /// Returns the index of the state that the store has now.
+    pub(super) fn stored(&self) -> Option<u64> {
+        self.stored.filter(|_| self.installing.is_none())
+    }
+
+    /// Returns the indexes that the store has or will get, in order.
+    pub(super) fn indexes(&self) -> impl DoubleEndedIterator<Item = u64> {
+        let writing =
+            if let Writing::Checkpoint { index, .. } = self.writing { Some(index) } else { None };
+        let known = self.stored.into_iter().chain(writing);
+        let ready = self.ready.iter().map(|ready| ready.checkpoint.index);
+        known.chain(ready).chain(self.open.iter().map(|open| open.index))
+    }
+
+    fn latest(&self) -> Option<u64> {
+        self.indexes().next_back()
+    }
+
+    /// Whether so many changes wait for the store that the replica must take no further calls.
+    pub(super) fn is_full(&self) -> bool {
+        self.ready.as_ref().is_some_and(|ready| ready.bytes > UNSTORED_BYTES_MAX)
     }
 }

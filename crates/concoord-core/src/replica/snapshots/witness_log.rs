@@ -9,7 +9,7 @@ use bytes::Bytes;
 use concoord_protocol::view::{Change, Member, View};
 
 use crate::error::RestoreError;
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 use crate::raft::Consensus;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct WitnessLog {
 impl WitnessLog {
     /// Installs a membership-only snapshot. Returns the view in it.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<View, RestoreError> {
-        if snapshot.object.is_some() {
+        if snapshot.content != Content::Nothing {
             return Err(RestoreError::ObjectsAtWitness);
         }
         let view: View =
@@ -53,7 +53,7 @@ impl WitnessLog {
         }
         *at = index;
         let term = consensus.term_at(index);
-        Some(Snapshot { index, term, state: encode(view), object: None })
+        Some(Snapshot { index, term, state: encode(view), content: Content::Nothing })
     }
 }
 

@@ -137,6 +137,26 @@ def unguarded() -> Iterator[None]:
         _guarded = before
 
 
+class Apart:
+    """A `with` block that no step can notice: it has its own time and random numbers.
+
+    Objects are loaded and saved in one, since that runs code of their classes at moments that
+    differ between replicas.
+    """
+
+    def __enter__(self) -> None:
+        """Set the current step aside."""
+        global _index, _time_ns, _guarded
+        self._before = _index, _time_ns, _guarded, _in_step, vars(draws).copy()
+        _index, _time_ns, _guarded, draws.step = 0, 0, False, ("apart",)
+
+    def __exit__(self, *_: object) -> None:
+        """Continue the step."""
+        global _index, _time_ns, _guarded, _in_step
+        _index, _time_ns, _guarded, _in_step, state = self._before
+        vars(draws).update(state)
+
+
 def install() -> None:
     """Patch the standard library, permanently."""
     _install_time()

@@ -31,7 +31,7 @@ HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 def dumps(value: Any, **hooks: Hook) -> bytes:
     """Pickle a value, however deep it is. `hooks` replace methods of `pickle.Pickler`."""
     try:
-        return _dumps(_compiled_pickler, value, hooks)
+        return _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
     except RecursionError:
         pass
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler

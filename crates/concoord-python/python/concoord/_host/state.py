@@ -1,21 +1,18 @@
-"""Saves and restores the state of all objects of a worker.
+"""Converts objects to values that can be pickled, and writes pickles to the replica.
 
-All objects are pickled together with the `Waits` of the worker, so that values which several
-objects share are still shared afterwards. A class may define its own format:
-`__concoord_snapshot__` returns the value to pickle, and `__concoord_restore__` restores it in a new
-object.
+A class may define its own format: `__concoord_snapshot__` returns the value to pickle, and
+`__concoord_restore__` restores it in a new object.
 """
 
 from __future__ import annotations
 
-import gc
 import io
 import os
 import pickle
 import struct
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import pickling, version
+from concoord._host import pickling
 from concoord._host.load import LoadError
 
 if TYPE_CHECKING:
@@ -70,113 +67,56 @@ class ObjectSerializer:
             raise LoadError(message) from error
 
 
-State = tuple[dict[Any, Any], Any]
-"""All objects by their keys, in the order in which they were created, and the `Waits`."""
+class Pipe:
+    """A pipe to the replica. It counts the bytes."""
 
-
-class StateSerializer:
-    """Pickles and restores the state of a worker."""
-
-    def __init__(self, serializer_of: Callable[[Any], ObjectSerializer]) -> None:
-        """Store a function that returns the serializer for the key of an object."""
-        self._serializer_of = serializer_of
-
-    def dump(self, state: State) -> bytes:
-        """Pickle the state for a checkpoint."""
-        if version.current < version.V2:
-            # A checkpoint reorders sets. So it must fail for a deep state if it fails on 2.0.
-            return pickle.dumps(self.to_value(state), pickling.PROTOCOL)
-        return pickling.dumps(self.to_value(state))
-
-    def load(self, pickled: bytes) -> State:
-        """Restore what `dump` returned."""
-        return self._from_value(pickle.loads(pickled))  # noqa: S301 - replicas trust each other
-
-    def load_from(self, pipe: int, if_empty: State | None = None) -> State:
-        """Restore a state that a replica of this cluster sends through a pipe."""
-        with io.BufferedReader(io.FileIO(pipe, closefd=False), 1 << 20) as file:
-            if if_empty is not None and not file.peek(1):
-                return if_empty
-            return self._from_value(pickle.load(file))  # noqa: S301 - replicas trust each other
-
-    def write(self, state: State, to: int, status: int) -> int:
-        """Pickle the state into a pipe, in a forked process. Return the id of the process.
-
-        The process pickles the state, restores it, and writes a pickle of the restored objects:
-
-        - This shows that the state can be restored.
-        - It removes differences that depend on the history of the objects. For example, two equal
-          strings may be one object here and two objects on another replica.
-        - It finds out whether the objects contain sets: those are among the restored objects.
-        """
-
-        def write(pipe: _Pipe) -> bool:
-            pickled = pickling.dumps(self.to_value(state))
-            # Hide all existing objects from `gc.get_objects`.
-            gc.disable()
-            gc.freeze()
-            restored = self.load(pickled)
-            del pickled
-            has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
-            pipe.write(pickling.dumps(self.to_value(restored)))
-            return has_sets
-
-        return _fork(write, to, status)
-
-    def write_bytes(self, dumps: Callable[[], bytes], to: int, status: int) -> int:
-        """Write what `dumps` returns to a pipe, in a forked process. Return its id."""
-
-        def write(pipe: _Pipe) -> bool:
-            pipe.write(dumps())
-            return False
-
-        return _fork(write, to, status)
-
-    def to_value(self, state: State) -> Any:
-        """Return the value to pickle."""
-        objects, waits = state
-        values = [(key, self._serializer_of(key).to_value(each)) for key, each in objects.items()]
-        return values, waits
-
-    def _from_value(self, value: Any) -> State:
-        values, waits = value
-        return {key: self._serializer_of(key).from_value(each) for key, each in values}, waits
-
-
-class _Pipe:
-    """A file for `pickle.dump` that writes to a pipe and counts the bytes."""
-
-    def __init__(self, pipe: int) -> None:
-        self._pipe = pipe
+    def __init__(self, descriptor: int) -> None:
+        """Take the end to write to."""
+        self._descriptor = descriptor
         self.size = 0
 
-    def write(self, data: Any) -> int:
-        remaining = memoryview(data).cast("B")
-        size = len(remaining)
-        self.size += size
+    def write(self, data: bytes) -> None:
+        """Write all of the data."""
+        remaining = memoryview(data)
+        self.size += len(remaining)
         while remaining:
-            remaining = remaining[os.write(self._pipe, remaining) :]
-        return size
+            remaining = remaining[os.write(self._descriptor, remaining) :]
 
 
-def _fork(write: Callable[[_Pipe], bool], to: int, status: int) -> int:
-    """Call `write` in a forked process, which reports the outcome through the pipe `status`.
+class UnsavedError(Exception):
+    """An object can't be saved. The message names it and the reason."""
 
-    The report is a zero byte, whether the state contains sets, and its size; or a byte 1 and an
-    error message.
+
+def open_pipe(descriptor: int) -> io.BufferedReader[io.FileIO]:
+    """Open a pipe from the replica."""
+    return io.BufferedReader(io.FileIO(descriptor, closefd=False), 1 << 20)
+
+
+def report(write: Callable[[Pipe], bool | None], to: int, status: int) -> None:
+    """Call `write`, which may return that its objects contain sets. Report through `status`.
+
+    The report is a zero byte, that result, and the size; or a byte 1 and an error message.
     """
+    try:
+        pipe = Pipe(to)
+        has_sets = write(pipe)
+        words = b"\0" + struct.pack("<?Q", has_sets, pipe.size)
+    except UnsavedError as error:
+        words = b"\1" + str(error).encode(errors="replace")[:4000]
+    except BaseException as error:
+        message = f"the state can't be pickled: {describe(error)}"
+        words = b"\1" + message.encode(errors="replace")[:4000]
+    os.write(status, words)
+
+
+def fork(write: Callable[[Pipe], bool | None], to: int, status: int) -> int:
+    """Run `report` in a forked process. Return its id."""
     process = os.fork()
     if process:
         return process
     failed = True
     try:
-        try:
-            pipe = _Pipe(to)
-            has_sets = write(pipe)
-            report = b"\0" + struct.pack("<?Q", has_sets, pipe.size)
-        except BaseException as error:
-            report = b"\1" + f"the state can't be pickled: {describe(error)}".encode()[:4096]
-        os.write(status, report)
+        report(write, to, status)
         failed = False
     finally:
         os._exit(failed)

@@ -1,8 +1,8 @@
 """The parked calls and timers of hosted objects.
 
-Each worker has one `Waits`. It contains the parked calls, the timers, and the locks of
-`concoord.threadingobject` that have an owner. It is part of the replicated state: it is the same on
-all replicas, and snapshots include it.
+`Waits` contains the parked calls, the timers, and the locks of `concoord.threadingobject` that have
+an owner. It is part of the replicated state. Each object has its own (`object_waits.py`); in
+version 1, all share one.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 Key = tuple[str, str]
 """The class and the name of an object."""
@@ -61,6 +61,8 @@ class Owned(Protocol):
 
     def _concoord_lost(self, session: int) -> None: ...
 
+    def _concoord_owners(self) -> Iterable[int]: ...
+
 
 class Parked(NamedTuple):
     """A parked call."""
@@ -88,7 +90,7 @@ class Timer(NamedTuple):
 
 
 class Waits:
-    """The parked calls, timers and owned locks of all objects in a worker."""
+    """The parked calls, timers and owned locks of objects."""
 
     def __init__(self) -> None:
         """Start without parked calls and timers."""
@@ -256,6 +258,12 @@ class Waits:
         self._due[timer.number] = due
         return timer.number
 
+    def set_lost_call(self, session: int, method: str, args: Any, kwargs: Any) -> int:
+        """Make the current object call a method when a session ends. Return a number."""
+        self._check_may_change("call_when_lost")
+        message = "call_when_lost needs ConCoord 2.1 or later on all replicas"
+        raise RuntimeError(message)
+
     def stop_timer(self, number: int) -> bool:
         """Stop a timer. Return False if it has fired or was stopped before."""
         self._check_may_change("cancel_later")
@@ -335,12 +343,12 @@ _current = Waits()
 
 
 def current() -> Waits:
-    """Return the `Waits` of this worker."""
+    """Return the `Waits` of the current step."""
     return _current
 
 
 def set_current(waits: Waits) -> None:
-    """Replace the `Waits` of this worker, because it restores a state."""
+    """Replace the `Waits` of the current step."""
     global _current
     _current = waits
 
@@ -371,8 +379,18 @@ def call_later(seconds: float, method: str, /, *args: Any, **kwargs: Any) -> int
     return _current.set_timer(seconds, method, args, kwargs)
 
 
+def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:
+    """Call a method of the current object when a session ends. Return a number for `cancel_later`.
+
+    Use it in methods of replicated objects, with the session of the caller:
+    `_concoord_command.client.session`. The call is never made for a session that has ended already.
+    Its result is ignored. Unlike `__concoord_lost__`, it costs other objects nothing.
+    """
+    return _current.set_lost_call(session, method, args, kwargs)
+
+
 def cancel_later(number: int, /) -> bool:
-    """Cancel a call that `call_later` set. Return False if it was already made or cancelled."""
+    """Cancel a call of `call_later` or `call_when_lost`. Return False if none is pending."""
     return _current.stop_timer(number)
 
 

@@ -77,8 +77,8 @@ class DLock(Owned):
         if self.queue.pop(command, None) is not None and condition is not None:
             condition._notify_one()  # noqa: SLF001 - of this package
 
-    def _is_owned(self) -> bool:
-        return self.holder is not None
+    def _concoord_owners(self) -> list[int]:
+        return [] if self.holder is None else [self.holder.session]
 
     def _concoord_lost(self, session: int) -> None:
         if self.holder is not None and self.holder.session == session:

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 from concoord.threadingobject._owned import Owned
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from concoord._host.waits import Client, Command
 
 __all__ = ["DSemaphore"]
@@ -60,8 +62,8 @@ class DSemaphore(Owned):
         else:
             self._give(woken[0])
 
-    def _is_owned(self) -> bool:
-        return bool(self.holders)
+    def _concoord_owners(self) -> Iterator[int]:
+        return (client.session for client in self.holders)
 
     def _concoord_lost(self, session: int) -> None:
         for client in [each for each in self.holders if each.session == session]:

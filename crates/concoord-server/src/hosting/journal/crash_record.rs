@@ -211,6 +211,9 @@ impl CrashRecord {
             WorkerAction::Apply { .. }
             | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
+            | WorkerAction::Open(_)
+            | WorkerAction::SaveChanges(_)
+            | WorkerAction::Stored(_)
             | WorkerAction::Restore(_)
             | WorkerAction::Code(_) => {}
         }

@@ -20,7 +20,7 @@ const CALL_BYTES: usize = 64;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Requests {
-    /// Each `Apply` and `Checkpoint`, and `Read` and `Snapshot` until they are answered.
+    /// Each `Apply` and each checkpoint, and `Read` and `Snapshot` until they are answered.
     all: VecDeque<ToWorker>,
     /// Number of the calls in `Apply` requests.
     calls: usize,
@@ -173,6 +173,13 @@ impl Requests {
         }
     }
 
+    /// Removes the request for that state, even if it is for a checkpoint.
+    pub(super) fn remove_state(&mut self, id: SnapshotId) {
+        if let Some(at) = self.state_request(id) {
+            self.remove(at);
+        }
+    }
+
     /// Removes a request. Keeps the position up to which the requests were sent.
     fn remove(&mut self, at: usize) {
         self.all.remove(at);
@@ -184,6 +191,7 @@ impl Requests {
     /// Removes everything up to the request for the state with that id, which includes it.
     pub(super) fn remove_until_state(&mut self, id: SnapshotId) {
         let Some(at) = self.state_request(id) else { return };
+        let mut exports = Vec::new();
         for request in self.all.drain(..=at) {
             for call in calls_of(&request) {
                 self.skipped.remove(&call.number);
@@ -192,8 +200,13 @@ impl Requests {
                     self.bytes -= size(call);
                 }
             }
+            // An export may end after a later state. Then the worker still owes it.
+            if matches!(state_id(&request), Some(SnapshotId::Export(_))) {
+                exports.push(request);
+            }
         }
-        self.sent -= at + 1;
+        self.sent -= at + 1 - exports.len();
+        exports.into_iter().rev().for_each(|export| self.all.push_front(export));
     }
 
     /// Returns the request for the state with that id if the worker has received it.
@@ -214,19 +227,26 @@ impl Requests {
         before.filter_map(|request| calls_of(request).last()).map(|call| call.number).next()
     }
 
-    pub(super) fn state_request(&self, id: SnapshotId) -> Option<usize> {
+    fn state_request(&self, id: SnapshotId) -> Option<usize> {
         self.all.iter().position(|request| state_id(request) == Some(id))
     }
 }
 
 /// Returns the id of a request for a state.
 pub(super) fn state_id(request: &ToWorker) -> Option<SnapshotId> {
+    if let ToWorker::SaveChanges(number) = request {
+        return Some(SnapshotId::Core(*number));
+    }
     if let ToWorker::Checkpoint(id, _) = request { Some(*id) } else { snapshot_id(request) }
 }
 
 /// Returns the id of a request for a state that leaves the objects unchanged.
 fn snapshot_id(request: &ToWorker) -> Option<SnapshotId> {
-    if let ToWorker::Snapshot(id) | ToWorker::Export(id, _) = request { Some(*id) } else { None }
+    if let ToWorker::Snapshot(id) | ToWorker::ExportPage(id, _) = request {
+        Some(*id)
+    } else {
+        None
+    }
 }
 
 fn size(call: &HostedCall) -> usize {
@@ -245,6 +265,11 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::Export(..)
         | ToWorker::Checkpoint(..)
         | ToWorker::Migrate { .. }
+        | ToWorker::Open
+        | ToWorker::SaveChanges(_)
+        | ToWorker::Stored(_)
+        | ToWorker::ExportPage(..)
+        | ToWorker::MigratePage { .. }
         | ToWorker::Restore => &[],
     }
 }

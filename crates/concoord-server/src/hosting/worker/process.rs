@@ -11,7 +11,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Sources};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{
@@ -19,6 +18,7 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
+use concoord_store::Tables;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -28,8 +28,10 @@ use tokio::time::timeout;
 
 use super::state_pipes::{self, StatePipes};
 use crate::hosting::python_process;
+use crate::hosting::record_service::WorkerTables;
 use crate::net::connection::{ReadError, Reader};
 use crate::node::config::WorkerSpec;
+use crate::storage::SharedStore;
 use crate::task::Task;
 
 /// How long to wait for the exit status and the last output of a worker that has closed its socket.
@@ -73,10 +75,11 @@ impl Process {
     pub(super) async fn start_from_files(
         spec: &WorkerSpec,
         default_class: &str,
+        tables: &WorkerTables,
     ) -> Result<(Self, Code), LoadError> {
         let command = spec.commands.first().map(Vec::as_slice).unwrap_or_default();
         let (process, mut code) =
-            start(command, spec.classes.clone(), None, default_class, spec.load_timeout).await?;
+            start(command, (spec.classes.clone(), None), default_class, spec, tables).await?;
         code.fingerprint = code.fingerprint.with_rule(spec.packages.unwrap_or_default());
         Ok((process, code))
     }
@@ -86,26 +89,32 @@ impl Process {
         spec: &WorkerSpec,
         code: &Code,
         default_class: &str,
+        tables: &WorkerTables,
     ) -> Result<Self, LoadError> {
         let needed = &code.fingerprint;
         let mut reasons = Vec::new();
         let mut differs_by_patches = false;
         for command in &spec.commands {
             let sources = Some(code.sources.clone());
-            let reason =
-                match start(command, code.classes(), sources, default_class, spec.load_timeout)
-                    .await
-                {
-                    Ok((process, Code { fingerprint, .. })) => {
-                        let found = fingerprint.with_rule(needed.package_rule());
-                        differs_by_patches |= found.matches_by(PackageRule::Patch, needed);
-                        match found.difference("found", needed, "needed") {
-                            None => return Ok(process),
-                            Some(difference) => difference.to_string(),
-                        }
+            let reason = match start(
+                command,
+                (code.classes(), sources),
+                default_class,
+                spec,
+                tables,
+            )
+            .await
+            {
+                Ok((process, Code { fingerprint, .. })) => {
+                    let found = fingerprint.with_rule(needed.package_rule());
+                    differs_by_patches |= found.matches_by(PackageRule::Patch, needed);
+                    match found.difference("found", needed, "needed") {
+                        None => return Ok(process),
+                        Some(difference) => difference.to_string(),
                     }
-                    Err(LoadError(reason)) => reason,
-                };
+                }
+                Err(LoadError(reason)) => reason,
+            };
             reasons.push(format!("{} can't run the code: {reason}", program(command)));
         }
         let advice = "If a version or package is missing, give the replica another --python.";
@@ -130,10 +139,10 @@ impl Process {
         for command in &spec.commands {
             let exported = async {
                 let sources = Some(code.sources.clone());
+                let tables = &WorkerTables::new(SharedStore::detached(), Tables::new());
                 let (mut process, _) =
-                    start(command, code.classes(), sources, default_class, spec.load_timeout)
-                        .await?;
-                let export = ToWorker::Export(SnapshotId::Export(0), ClassChanges::default());
+                    start(command, (code.classes(), sources), default_class, spec, tables).await?;
+                let export = ToWorker::Export(SnapshotId::Export(0));
                 process.convert(state.clone(), ToWorker::Restore, export).await
             };
             match exported.await {
@@ -142,6 +151,31 @@ impl Process {
             }
         }
         Err(LoadError(reasons.join("\n")))
+    }
+
+    /// Starts the first Python that can load the code, whatever versions it has.
+    pub(super) async fn start_with_any_packages(
+        spec: &WorkerSpec,
+        code: &Code,
+        tables: &WorkerTables,
+    ) -> Result<Self, LoadError> {
+        let mut reasons = Vec::new();
+        for command in &spec.commands {
+            match start(command, (code.classes(), Some(code.sources.clone())), "", spec, tables)
+                .await
+            {
+                Ok((process, _)) => return Ok(process),
+                Err(reason) => reasons.push(format!("{}: {reason}", program(command))),
+            }
+        }
+        Err(LoadError(reasons.join("\n")))
+    }
+
+    /// Sends a request without a pipe, and does not wait for an answer.
+    pub(super) async fn tell(&mut self, request: &ToWorker) -> io::Result<()> {
+        let mut frame = BytesMut::new();
+        write_frame(request, &mut frame);
+        self.writer.write_all_buf(&mut frame).await
     }
 
     /// Restores and migrates a state that other code has written. Returns the new state.
@@ -156,8 +190,8 @@ impl Process {
         self.convert(state, migrate, ToWorker::Checkpoint(SnapshotId::Export(0), version)).await
     }
 
-    /// Passes a state to the request `restore`, and returns the one that `save` writes as number 0.
-    async fn convert(
+    /// Passes a state to the request `restore`, and returns the one that `save` writes.
+    pub(super) async fn convert(
         &mut self,
         state: Bytes,
         restore: ToWorker,
@@ -183,11 +217,10 @@ impl Process {
         if let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? {
             return Ok(Err(reason.to_string()));
         }
-        let states = self.states.get_mut();
+        let (states, id) = (self.states.get_mut(), SnapshotId::Export(0));
         write_frame(&save, &mut frame);
-        state_pipes::send(&mut self.writer, &mut frame, states.read(SnapshotId::Export(0))?)
-            .await?;
-        let reader = states.take(SnapshotId::Export(0)).expect("it was just added");
+        state_pipes::send(&mut self.writer, &mut frame, states.read(id)?).await?;
+        let reader = states.take(id).expect("it was just added");
         loop {
             if let FromWorker::Snapshot(_, written) = next(&mut self.reader).await? {
                 let written =
@@ -250,10 +283,10 @@ pub(super) fn describe(ended: io::Result<std::process::ExitStatus>) -> String {
 /// Starts a worker and waits until it has loaded its classes.
 async fn start(
     command: &[OsString],
-    classes: Vec<String>,
-    sources: Option<Sources>,
+    (classes, sources): (Vec<String>, Option<Sources>),
     default_class: &str,
-    limit: Duration,
+    &WorkerSpec { load_timeout: limit, cache, .. }: &WorkerSpec,
+    tables: &WorkerTables,
 ) -> Result<(Process, Code), LoadError> {
     let class = classes.join(" and ");
     let mut process = spawn(command).map_err(|error| {
@@ -262,8 +295,8 @@ async fn start(
         let advice = if is_folder { "; it is a folder: append /bin/python" } else { "" };
         LoadError(format!("{program} can't be started to host {class}: {error}{advice}"))
     })?;
-    let load = ToWorker::Load { classes, sources, default_class: default_class.into() };
-    let answer = timeout(limit, ask(&mut process, load)).await;
+    let load = ToWorker::Load { classes, sources, default_class: default_class.into(), cache };
+    let answer = timeout(limit, ask(&mut process, load, tables)).await;
     let Ok(answer) = answer else {
         return Err(LoadError(format!(
             "{class} did not load within {limit:?}: does its module wait for something?"
@@ -286,10 +319,14 @@ async fn start(
     Err(LoadError(format!("the worker ended while it loaded {class}: {reason}{advice}")))
 }
 
-async fn ask(process: &mut Process, request: ToWorker) -> Result<FromWorker, ReadError> {
+async fn ask(
+    process: &mut Process,
+    request: ToWorker,
+    tables: &WorkerTables,
+) -> Result<FromWorker, ReadError> {
     let mut frame = BytesMut::new();
     write_frame(&request, &mut frame);
-    process.writer.write_all_buf(&mut frame).await?;
+    state_pipes::send(&mut process.writer, &mut frame, tables.serve()?).await?;
     next(&mut process.reader).await
 }
 

@@ -1,0 +1,141 @@
+"""The classes that a worker hosts: imports them, and finds the methods of their objects."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+from typing import TYPE_CHECKING, Any
+
+from concoord._host import determinism, pickling
+from concoord._host import waits as _waits
+from concoord._host.determinism import Code
+from concoord._host.fingerprint import fingerprint, imported_since, references
+from concoord._host.importer import Importer
+from concoord._host.load import LoadError, add_current_folder, load_class
+from concoord._host.state import ObjectSerializer, describe
+from concoord._interface import COMMAND, callables_of, interface_of, wants_command
+from concoord._records import find_only_in
+from concoord.exception import NonDeterministicError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+CHECK_READONLY = "CONCOORD_CHECK_READONLY"
+"""Set by `concoord.testing`: check that read-only methods change nothing, which slows each call."""
+
+LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
+"""Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
+
+
+class HostedClass:
+    """A class whose objects the worker hosts."""
+
+    def __init__(self, name: str, cls: type) -> None:
+        """Examine the class."""
+        self.cls = cls
+        self.interface = interface_of(self.cls)._replace(name=name)
+        self.callables = callables_of(self.cls)
+        self.with_command = {
+            method for method, attribute in self.callables.items() if wants_command(attribute)
+        }
+        self.read_only = {method.name for method in self.interface.methods if method.read_only}
+        self.checked = self.read_only if CHECK_READONLY in os.environ else set()
+        self.has_lost_hook = hasattr(cls, LOST_HOOK)
+        self.serializer = ObjectSerializer(self.cls, self.create_separate)
+
+    def create(self) -> Any:
+        """Create an object in its initial state, as before the first log entry."""
+        determinism.begin(0, 0)
+        try:
+            return self.cls()
+        finally:
+            determinism.end()
+
+    def create_separate(self) -> Any:
+        """Create an object that is not part of the state, or not yet."""
+        with _waits.separate():
+            return self.create()
+
+    def digest(self, instance: Any) -> bytes:
+        """Return a digest of the state of an object."""
+        # A deep state is pickled by a thread.
+        with determinism.unguarded():
+            return hashlib.sha256(pickling.dumps(self.serializer.to_value(instance))).digest()
+
+    def method(self, instance: Any, name: str) -> Any:
+        """Return a method of an object that clients may call, or `None`."""
+        attribute = self.callables.get(name)
+        if attribute is None:
+            return None
+        method = attribute.__get__(instance, self.cls)
+        if name in self.with_command:
+            method = _with_command(method)
+        if name in self.checked:
+            method = _checked(method, lambda: self.digest(instance))
+        return method
+
+
+class Classes(dict[str, HostedClass]):
+    """The classes by their names."""
+
+    def load(
+        self, names: list[str], sources: dict[str, bytes] | None
+    ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
+        """Import the classes from `sources` or from this host.
+
+        Return an object of the first one. Also return their interfaces, the fingerprint of the
+        code, and its source files.
+        """
+        add_current_folder()
+        importer = Importer(names, sources)
+        sys.meta_path.insert(0, importer)
+        before = frozenset(sys.modules)
+        determinism.begin(0, 0)
+        determinism.end()
+        with determinism.loading(Code.NEW if sources is None else Code.STORED):
+            objects = [self._add(it, load_class(it, is_local=sources is None)) for it in names]
+        classes = list(self.values())
+        modules = imported_since(before)
+        found = {name for module in modules.values() for name in references(module)}
+        # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
+        find_only_in(found.union(modules, (name.rpartition(".")[0] for name in names)))
+        importer.finish()
+        code = fingerprint(modules, importer.sources)
+        code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
+        interfaces = [hosted.interface for hosted in classes]
+        return next(iter(objects), None), (interfaces, code, importer.sources)
+
+    def _add(self, name: str, cls: type) -> Any:
+        hosted = HostedClass(name, cls)
+        try:
+            instance = hosted.create_separate() if self else hosted.create()
+        except (Exception, SystemExit) as error:
+            message = f"{name}() can't be created without arguments: {describe(error)}"
+            raise LoadError(message) from error
+        hosted.serializer.check(name, instance)
+        self[name] = hosted
+        return instance
+
+
+def _with_command(method: Any) -> Any:
+    """Wrap a method so that it receives the current `Command`."""
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return method(*args, **{**kwargs, COMMAND: _waits.current().command})
+
+    return call
+
+
+def _checked(method: Any, digest: Callable[[], bytes]) -> Any:
+    """Wrap a read-only method so that it raises an error if it changes the object."""
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        before = digest()
+        result = method(*args, **kwargs)
+        if digest() != before:
+            message = f"{method.__qualname__} is marked concoord.readonly, but changes the object"
+            raise NonDeterministicError(message)
+        return result
+
+    return call

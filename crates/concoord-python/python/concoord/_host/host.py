@@ -1,0 +1,159 @@
+"""How a worker runs steps on its objects, wherever it keeps them."""
+
+from __future__ import annotations
+
+import abc
+import functools
+import os
+import sys
+from typing import TYPE_CHECKING, Any
+
+from concoord import _traceback
+from concoord._host import determinism
+from concoord._host import version as _version
+from concoord._host import waits as _waits
+from concoord._host.classes import CANCELLED_HOOK
+from concoord._interface import INIT
+from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
+
+if TYPE_CHECKING:
+    from concoord._host.classes import Classes
+    from concoord._host.waits import Key, Parked, Timer
+
+Step = tuple[int, int, int, str, "Key | None"]
+"""The session, sequence number, thread, method, and the key of the object if a client calls one."""
+
+
+class Host(abc.ABC):
+    """The objects of a worker. `src/worker/steps.rs` calls the public methods."""
+
+    def __init__(self, classes: Classes) -> None:
+        """Start without objects."""
+        self._classes = classes
+        self._draws = determinism.draws
+        self.end = determinism.end
+        self.passes_commands = any(hosted.with_command for hosted in classes.values())
+
+    @abc.abstractmethod
+    def _enter(self, key: Key) -> Any:
+        """Return an object that a step may change, or `None`. Its `Waits` become current."""
+
+    @abc.abstractmethod
+    def _peek(self, key: Key) -> Any:
+        """Return an object to read, or `None`."""
+
+    @abc.abstractmethod
+    def _replace(self, key: Key, instance: Any) -> None:
+        """Replace the object that was entered. `None` removes it."""
+
+    def set_version(self, version: int, /) -> None:
+        """Follow the rules of this cluster version from now on."""
+        _version.current = version
+
+    def begin_read(self, time_ms: int, /) -> None:
+        """Begin calls that only read. `time_ms` is the time of the state that they read."""
+        determinism.begin_read(time_ms)
+        waits = _waits.current()
+        waits.step, waits.key = None, None
+
+    def method(self, class_name: str, name: str, method: str) -> Any:
+        """Return a method of the object of this step. Create the object if it does not exist."""
+        key = (class_name, name)
+        instance = self._peek(key)
+        if instance is None:
+            instance = self._create(key)
+            self._replace(key, instance)
+        if method == INIT:
+            return functools.partial(self._init, key)
+        return self._classes[class_name].method(instance, method)
+
+    def creator(self, class_name: str, name: str, _method: str) -> Any:
+        """Return the function that creates an object with arguments if it does not exist."""
+        key = (class_name, name)
+        return functools.partial(self._init, key) if self._peek(key) is None else _exists
+
+    def method_for_read(self, class_name: str, name: str, method: str) -> Any:
+        """Return a read-only method of an object, or of a temporary one if it does not exist.
+
+        Return `None` for other methods: the read may have been sent before an upgrade.
+        """
+        hosted = self._classes[class_name]
+        if method not in hosted.read_only:
+            return None
+        instance = self._peek((class_name, name))
+        if instance is None:
+            with _waits.separate():
+                instance = hosted.cls()
+        return hosted.method(instance, method)
+
+    def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
+        """Handle a `BlockingReturn` or `UnblockingReturn`, as `Waits.blocking_outcome` does."""
+        if isinstance(error, BlockingReturn) and not self.passes_commands:
+            return None  # no method could ever wake the call
+        return _waits.current().blocking_outcome(error)
+
+    def remove(self, class_name: str, name: str) -> bool:
+        """Remove an object. Return whether it existed."""
+        key = (class_name, name)
+        existed = self._enter(key) is not None
+        self._replace(key, None)
+        waits = _waits.current()
+        waits.forget_object(waits.key, removed_error(name))
+        return existed
+
+    def reap(self, process: int) -> bool:
+        """Wait for a process that wrote the state. Return whether it succeeded."""
+        _, status = os.waitpid(process, 0)
+        return status == 0
+
+    def _create(self, key: Key, /, *args: Any, **kwargs: Any) -> Any:
+        waits = _waits.current()
+        before = waits.last_number
+        try:
+            return self._classes[key[0]].cls(*args, **kwargs)
+        except BaseException:
+            waits.stop_timers_after(before)
+            raise
+
+    def _init(self, key: Key, /, *args: Any, **kwargs: Any) -> None:
+        """Replace an object by a new one. If the constructor fails, the old object stays."""
+        waits = _waits.current()
+        before = waits.last_number
+        instance = self._create(key, *args, **kwargs)
+        # The same error as for calls that wait for built-in objects.
+        error = RuntimeError("it was initialised anew while the call waited")
+        waits.forget_object(waits.key, error, before)
+        self._replace(key, instance)
+
+    def _cancelled(self, key: Key, parked: Parked) -> None:
+        if hasattr(self._classes[key[0]].cls, CANCELLED_HOOK):
+            self._call_internally(key, CANCELLED_HOOK, parked.command)
+
+    def _fire(self, key: Key, timer: Timer) -> None:
+        self._call_internally(key, timer.method, *timer.args, **timer.kwargs)
+
+    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
+        """Call a method for a timer or as a hook. Log exceptions, which have no other effect."""
+        instance = self._enter(key)
+        if instance is None:
+            return
+        waits = _waits.current()
+        waits.step = None
+        try:
+            try:
+                getattr(instance, method)(*args, **kwargs)
+            except UnblockingReturn as error:
+                waits.blocking_outcome(error)
+        except BaseException as error:
+            # Includes SystemExit, since the process also hosts other objects.
+            sys.stderr.write(_traceback.text(error) + "\n")
+
+
+def removed_error(name: str) -> Exception:
+    """Return the exception for calls that were parked at an object that is removed."""
+    return ObjectRemovedError(f"{name!r} was removed")
+
+
+def _exists(*_: Any, **__: Any) -> bool:
+    """Return False: the object exists, so it was not created."""
+    return False

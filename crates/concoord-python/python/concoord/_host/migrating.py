@@ -1,0 +1,58 @@
+"""The steps of a migration, in the worker with the new code. `by_name.py` explains them."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from concoord import _traceback
+from concoord._host import by_name, determinism
+from concoord._host import waits as _waits
+from concoord._host.migration import MigrationError, check_attributes, check_waits, migrate
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from concoord._host.waits import Key
+
+
+@contextlib.contextmanager
+def restoring() -> Iterator[None]:
+    """Load what other code has written. Turn errors into advice."""
+    try:
+        yield
+    except MigrationError:
+        raise
+    except BaseException as error:
+        message = f"the new code can't restore the objects:\n{_traceback.user_text(error)}"
+        if isinstance(error, ModuleNotFoundError):
+            message += (
+                "\nStored values have classes of that module. For this upgrade, keep a module "
+                "of that name that imports them, and import it in the new one."
+            )
+        elif "Can't get attribute" in str(error):
+            message += "\nIf you renamed that class, add `OldName = NewName` for this upgrade."
+        raise MigrationError(message) from error
+
+
+def migrate_all(
+    objects: list[tuple[Key, Key, Any, Any]], state: Callable[[], Any], *, can_wake: bool
+) -> None:
+    """Migrate the objects that were just loaded and that share the current `Waits`. Check them.
+
+    Each has its key, its key in the `Waits`, and a new object of its class. `state` returns all
+    that will be stored.
+    """
+    waits, draws = _waits.current(), determinism.draws
+    for key, key_in_waits, instance, _ in objects:
+        waits.key, draws.step = key_in_waits, ("migration", key)
+        migrate(instance, key[1])
+    # An object that is migrated alone must not get the same defaults as all others.
+    own = [key for key, key_in_waits, _, _ in objects if key != key_in_waits]
+    waits.key, draws.step = None, ("defaults", *own)
+    by_name.set_defaults()
+    determinism.end()
+    by_name.check(state)
+    for _, _, instance, new in objects:
+        check_attributes(instance, new)
+    check_waits(waits, {key: instance for _, key, instance, _ in objects}, can_wake=can_wake)

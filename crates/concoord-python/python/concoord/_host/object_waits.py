@@ -1,0 +1,97 @@
+"""The parked calls, timers and owned locks of one object. They are part of its record."""
+
+from __future__ import annotations
+
+import collections
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.waits import Timer, Waits
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from concoord._host.waits import Key
+
+OWN: Key = ("", "")
+"""The key of the object in its own `Waits`. So its record does not name its class."""
+
+SESSIONS = range(1 << 64)
+
+
+class ObjectWaits(Waits):
+    """The `Waits` of one object. Its timers have their own numbers."""
+
+    def __init__(self, state: tuple[Any, ...] | None = None) -> None:
+        """Start with nothing, or with what `state` has returned."""
+        self._lost: dict[int, Timer] = {}
+        """The calls of `call_when_lost`, by their numbers. Each has its session as `due`."""
+        super().__init__()
+        if state is not None:
+            self._parked, self._timers, self._owned, self._lost, self.last_number = state
+            self._reset_step()
+
+    @classmethod
+    def split(cls, shared: Waits) -> Callable[[Key], ObjectWaits]:
+        """Return a function that gives each object its part of a `Waits` of version 1."""
+        parked, timers, owned, last_number, *_ = shared.__getstate__()
+        parts: dict[Key, Any] = collections.defaultdict(lambda: ({}, [], {}, {}))
+        for call, each in parked.items():
+            parts[each.key][0][call] = each._replace(key=OWN)
+        for timer in timers:
+            parts[timer.key][1].append(timer._replace(key=OWN))
+        for number, (key, lock) in owned.items():
+            parts[key][2][number] = OWN, lock
+        # An object may remember the number of a timer that has fired, so no number is used again.
+        return lambda key: cls((*parts[key], last_number))
+
+    def state(self) -> tuple[Any, ...] | None:
+        """Return what the record must contain."""
+        if not self.last_number and not self._parked:
+            return None
+        return self._parked, self._timers, self._owned, self._lost, self.last_number
+
+    @property
+    def timers(self) -> tuple[Timer, ...]:
+        """All calls that the object will make to itself."""
+        return *self._timers, *self._lost.values()
+
+    def first_timer(self) -> Timer | None:
+        """Return the timer that is due first."""
+        return self._timers[0] if self._timers else None
+
+    def has_sessions(self) -> bool:
+        """Return whether the end of any session concerns the object."""
+        return bool(self._parked or self._owned or self._lost)
+
+    def sessions(self) -> Iterator[tuple[int, int]]:
+        """Yield each such session: with the number of a parked call, or with 0."""
+        yield from self._parked
+        for _, owned in self._owned.values():
+            yield from ((each, 0) for each in owned._concoord_owners())  # noqa: SLF001 - of `Owned`
+        yield from ((call.due, 0) for call in self._lost.values())
+
+    def is_parked(self, session: int, sequence: int) -> bool:
+        """Return whether that call is parked here."""
+        return (session, sequence) in self._parked
+
+    def lost_calls(self, session: int) -> list[Timer]:
+        """Return the calls to make at the end of a session, in the order in which they were set."""
+        return [call for call in self._lost.values() if call.due == session]
+
+    def set_lost_call(self, session: int, method: str, args: Any, kwargs: Any) -> int:
+        """Make the object call a method when a session ends. Return a number."""
+        self._check_may_change("call_when_lost")
+        if type(session) is not int or session not in SESSIONS or not isinstance(method, str):
+            message = "call_when_lost needs a session, as an int, and the name of a method"
+            raise TypeError(message)
+        call = Timer(session, self._next_number(), OWN, method, args, kwargs)
+        self._lost[call.number] = call
+        return call.number
+
+    def stop_timer(self, number: int) -> bool:
+        """Stop a timer or a call for a lost session. Return False if none is pending."""
+        return super().stop_timer(number) or self._lost.pop(number, None) is not None
+
+    def _stop(self, is_stopped: Any) -> None:
+        super()._stop(is_stopped)
+        self._lost = {number: call for number, call in self._lost.items() if not is_stopped(call)}

@@ -1,0 +1,266 @@
+"""The objects of a worker with a store: loads them, keeps some in memory, and saves the changed.
+
+Loading an object again changes it: sets get another order, and equal values may become one. So all
+replicas do that at the same entries, the checkpoints, and there for each changed object. Between
+them a changed object stays in memory. One that has not changed is what its record says, so each
+worker may drop it at any time.
+
+A large object is the exception. It has no sets, and stays in memory as it is. A forked process
+writes it, so that calls continue.
+"""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from typing import TYPE_CHECKING
+
+from concoord._host import waits as _waits
+from concoord._host.determinism import Apart
+from concoord._host.object_waits import ObjectWaits
+from concoord._host.records import HEADER, LARGE, LARGE_BYTES, OBJECT, Header, Loaded
+from concoord._host.state import UnsavedError, describe, fork, report
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from concoord._concoord import Records
+    from concoord._host.classes import Classes
+    from concoord._host.state import Pipe
+    from concoord._host.waits import Key
+
+OBJECT_BYTES, BYTES_FACTOR = 1500, 6
+"""Estimates the memory of an object: a constant, and a multiple of the size of its record."""
+
+CHANGED_MAX = 1000
+"""So many changed objects make a checkpoint due. Calls wait while the worker encodes them."""
+
+CHANGED_MIN = 16
+"""More than these do so as well, if they take more memory than the cache."""
+
+PAGE_KEYS = 1000
+
+
+class Objects:
+    """All objects of a worker, in memory or in the store."""
+
+    def __init__(self, classes: Classes, records: Records) -> None:
+        """Start with the objects in the store."""
+        self._classes = classes
+        self._records = records
+        self.changed: dict[Key, Loaded] = {}
+        self._changed_size = 0
+        self.is_checkpoint_due = False
+        self._large: dict[Key, Loaded] = {}
+        self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
+        self._cache_size = 0
+        self._limit, self._limit_is_count = records.cache_limit
+        self._fetched: dict[Key, tuple[int, bytes] | None] = {}
+        self._headers: dict[str, tuple[Header, bytes | None]] = {}
+        self._forked: dict[Key, Loaded] = {}
+
+    def header(self, class_name: str) -> Header:
+        """Return the header of a class. The next checkpoint saves changes of it."""
+        if class_name not in self._headers:
+            header = Header.load(self._records.get(class_name, [HEADER])[0])
+            self._headers[class_name] = header, header.dump()
+        return self._headers[class_name][0]
+
+    def fetch(self, keys: Iterable[Key]) -> None:
+        """Read the records that the next steps need, with one request for each class."""
+        self._fetched = {}
+        missing: dict[str, list[Key]] = {}
+        for key in keys:
+            if key not in self.changed and key not in self._cache and key not in self._large:
+                missing.setdefault(key[0], []).append(key)
+        for class_name, of_class in missing.items():
+            found = self._records.get(class_name, [OBJECT + key[1].encode() for key in of_class])
+            self._fetched.update(zip(of_class, found, strict=False))
+
+    def find(self, key: Key) -> Loaded | None:
+        """Return an object without changing it. A removed one may have the instance `None`."""
+        loaded = self.changed.get(key) or self._large.get(key)
+        if loaded is not None:
+            return loaded
+        if key in self._cache:
+            self._cache.move_to_end(key)
+            return self._cache[key]
+        if key in self._fetched:
+            record = self._fetched.pop(key)
+        else:
+            (record,) = self._records.get(key[0], [OBJECT + key[1].encode()])
+        if record is None:
+            return None
+        loaded = self._load(key, record)
+        self._keep(key, loaded)
+        return loaded
+
+    def change(self, key: Key) -> Loaded:
+        """Return an object, or its absence, and keep it in memory until the next checkpoint."""
+        loaded = self.changed.get(key)
+        if loaded is not None:
+            return loaded
+        loaded = self.changed[key] = self.find(key) or Loaded(None, ObjectWaits(), 0)
+        loaded.due = None
+        if self._cache.pop(key, None) is not None:
+            self._cache_size -= self._size_in_cache(loaded)
+            self._changed_size += self._size_in_cache(loaded)
+        count = len(self.changed)
+        if count % CHANGED_MAX == 0 or (count > CHANGED_MIN and self._changed_size > self._limit):
+            self.is_checkpoint_due, self._changed_size = True, 0
+        return loaded
+
+    def replace(self, key: Key, instance: object) -> None:
+        """Replace the instance of a changed object. `None` removes it."""
+        loaded, header = self.changed[key], self.header(key[0])
+        header.count += (instance is not None) - (loaded.instance is not None)
+        if loaded.instance is None:
+            loaded.sessions_seen = header.ended
+        loaded.is_large &= instance is not None
+        loaded.instance = instance
+
+    def overwrite(self, key: Key, new: Loaded | None) -> None:
+        """Replace an object with all that its record contains. `None` removes it."""
+        loaded = self.change(key)
+        self.replace(key, None if new is None else new.instance)
+        loaded.waits, loaded.is_large = ObjectWaits(), False
+        if new is not None:
+            loaded.waits, loaded.version = new.waits, new.version
+            loaded.sessions_seen = new.sessions_seen
+
+    def stored_keys(self, class_name: str, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+        """Yield keys as of the last checkpoint, in order. It reads them in growing pages."""
+        count = 16
+        while keys := self._records.keys(class_name, prefix, start, count):
+            yield from keys
+            if len(keys) < count:
+                return
+            start, count = keys[-1] + b"\0", min(8 * count, PAGE_KEYS)
+
+    def names(self, class_name: str, start: bytes, count: int) -> list[str]:
+        """Return the names of the first objects of a class whose keys are not below `start`."""
+        stored = (key[1:].decode() for key in self.stored_keys(class_name, OBJECT, start))
+        unchanged = (name for name in stored if (class_name, name) not in self.changed)
+        changed = [
+            name
+            for (of, name), loaded in self.changed.items()
+            if of == class_name and loaded.instance is not None and OBJECT + name.encode() >= start
+        ]
+        return sorted([*itertools.islice(unchanged, count), *changed])[:count]
+
+    def save(self, number: int, to: int, status: int) -> int:
+        """Create a checkpoint, and write its records like `BlockHost.snapshot`.
+
+        Return the id of the process that does so, or 0 if they are written. `saved` must follow.
+        """
+        self._fetched, self._changed_size, failures = {}, 0, []
+        changed, self.changed = self.changed, {}
+        with _waits.separate():
+            for key, loaded in changed.items():
+                try:
+                    self._save(key, loaded)
+                except UnsavedError as error:
+                    self.changed[key] = loaded
+                    failures.append(error)
+        for class_name, (header, stored) in self._headers.items():
+            if (record := header.dump()) != stored:
+                self._records.set(class_name, HEADER, 0, record)
+                self._headers[class_name] = header, record
+
+        def write(pipe: Pipe) -> bool:
+            if failures:
+                raise failures[0]
+            if not all(self._save_large(*each) for each in self._forked.items()):
+                return True
+            pipe.write(self._records.encode_changes())
+            return False
+
+        process = 0
+        if self._forked and not failures:
+            try:
+                process = fork(write, to, status)
+            except OSError as error:
+                failures.append(UnsavedError(f"no process can write large objects: {error}"))
+        if not process:
+            report(write, to, status)
+        self._records.hand_over(number)
+        return process
+
+    def saved(self, *, is_complete: bool, are_still_large: bool) -> None:
+        """End the last checkpoint. If it is incomplete, the next one takes over its changes."""
+        forked, self._forked = self._forked, {}
+        if is_complete:
+            return
+        self._records.take_back()
+        for key, loaded in forked.items():
+            self.changed.setdefault(key, loaded)
+            loaded.is_large &= are_still_large
+
+    def _save(self, key: Key, loaded: Loaded) -> None:
+        class_name, name = key[0], key[1].encode()
+        if loaded.instance is None:
+            self._large.pop(key, None)
+            if loaded.size:
+                self._records.set(class_name, OBJECT + name, 0, None)
+        elif loaded.is_large:
+            self._forked[key] = loaded
+        else:
+            pickled, copy = self._round_trip(key, loaded)
+            copy.version, copy.index_keys = loaded.version, loaded.index_keys
+            copy.is_large = len(pickled) > LARGE_BYTES and not copy.has_sets()
+            record = pickled + LARGE if copy.is_large else pickled
+            self._records.set(class_name, OBJECT + name, loaded.version, record)
+            self._large.pop(key, None)
+            self._keep(key, loaded := copy)
+        keys = loaded.keys(name)
+        for each in keys ^ loaded.index_keys:
+            self._records.set(class_name, each, 0, b"" if each in keys else None)
+        loaded.index_keys = keys
+
+    def _save_large(self, key: Key, loaded: Loaded) -> bool:
+        """Return False if the object is no longer large. This runs in the forked process."""
+        pickled, copy = self._round_trip(key, loaded)
+        if len(pickled) < LARGE_BYTES // 2 or copy.has_sets():
+            return False
+        del copy
+        self._records.set(key[0], OBJECT + key[1].encode(), loaded.version, pickled + LARGE)
+        return True
+
+    def _round_trip(self, key: Key, loaded: Loaded) -> tuple[bytes, Loaded]:
+        """Return the pickle of an object, and what it loads as. No record may fail to load."""
+        hosted = self._classes[key[0]]
+        try:
+            with Apart():
+                pickled = loaded.dump(hosted)
+                return pickled, Loaded.load(hosted, pickled)
+        except BaseException as error:
+            message = f"{_described(key)} can't be pickled: {describe(error)}"
+            raise UnsavedError(message) from None
+
+    def _load(self, key: Key, record: tuple[int, bytes]) -> Loaded:
+        try:
+            with Apart(), _waits.separate():
+                loaded = Loaded.load(self._classes[key[0]], record[1])
+        except BaseException as error:
+            # Other replicas may have the object in memory, so this must not end the call.
+            self._records.stop_replica(f"{_described(key)} can't be loaded: {describe(error)}")
+        loaded.version, loaded.is_large = record[0], record[1].endswith(LARGE)
+        loaded.index_keys = loaded.keys(key[1].encode())
+        return loaded
+
+    def _keep(self, key: Key, loaded: Loaded) -> None:
+        """Keep an unchanged object. Drop those that were not used for the longest time."""
+        if loaded.is_large:
+            self._large[key] = loaded
+            return
+        while self._cache and self._cache_size + self._size_in_cache(loaded) > self._limit:
+            self._cache_size -= self._size_in_cache(self._cache.popitem(last=False)[1])
+        self._cache[key] = loaded
+        self._cache_size += self._size_in_cache(loaded)
+
+    def _size_in_cache(self, loaded: Loaded) -> int:
+        return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
+
+
+def _described(key: Key) -> str:
+    return f"the object {key[1]!r:.200} of {key[0]}"

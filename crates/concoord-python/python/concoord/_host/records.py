@@ -1,0 +1,143 @@
+"""The records of hosted objects.
+
+Each class has a table in the store, with these keys:
+
+    o name                    the object, with its parked calls, timers and owned locks
+    d time name               index: the first timer of the object is due then
+    s session sequence name   index: this call is parked there, or (0) the session owns something
+    h                         the `Header` of the class
+
+Numbers have eight bytes and are big-endian, so that keys are in their order.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import pickle
+import struct
+from types import FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+from concoord._host import pickling
+from concoord._host.object_waits import ObjectWaits
+
+if TYPE_CHECKING:
+    from concoord._host.classes import HostedClass
+
+OBJECT, DUE, SESSION, HEADER = b"o", b"d", b"s", b"h"
+
+DUE_KEY, SESSION_KEY = struct.Struct(">cQ"), struct.Struct(">cQQ")
+
+LARGE_BYTES = 1 << 20
+"""An object above this size that has no sets is *large*: it is not loaded again at a checkpoint."""
+
+RECORD_BYTES_MAX = (1 << 32) - 1
+
+NO_KEYS: frozenset[bytes] = frozenset()
+
+
+class Loaded:
+    """An object in memory, or the absence of one."""
+
+    __slots__ = (
+        "due", "entry", "index_keys", "instance", "is_large", "last_old_timer", "sessions_seen",
+        "size", "version", "waits",
+    )  # fmt: skip
+
+    def __init__(self, instance: Any, waits: ObjectWaits, sessions_seen: int) -> None:
+        """Describe an object that has no record."""
+        self.instance = instance
+        self.waits = waits
+        self.sessions_seen = sessions_seen
+        """See `Header.ended`: `__concoord_lost__` was called for so many sessions."""
+        self.version = 0
+        """The index of the last entry that changed it."""
+        self.size = 0
+        """The size of its record, or 0."""
+        self.index_keys = NO_KEYS
+        """The keys that point to its record."""
+        self.is_large = False
+        self.due: int | None = None
+        """When its first timer was due at the end of its last step."""
+        self.entry = -1
+        """Counts entries like `Objects.entry`: the last one that has changed it."""
+        self.last_old_timer = 0
+        """The number of its last timer before that entry."""
+
+    def value(self, hosted: HostedClass) -> Any:
+        """Return what the record contains."""
+        return hosted.serializer.to_value(self.instance), self.waits.state(), self.sessions_seen
+
+    @classmethod
+    def from_value(cls, hosted: HostedClass, value: Any) -> Loaded:
+        """Return the object for the result of `value`."""
+        instance, waits, sessions_seen = value
+        return cls(hosted.serializer.from_value(instance), ObjectWaits(waits), sessions_seen)
+
+    def dump(self, hosted: HostedClass) -> bytes:
+        """Return the pickle of the object."""
+        pickled = pickling.dumps(self.value(hosted))
+        if len(pickled) >= RECORD_BYTES_MAX:
+            message = "it has more than 4 GiB"
+            raise OverflowError(message)
+        return pickled
+
+    @classmethod
+    def load(cls, hosted: HostedClass, pickled: bytes) -> Loaded:
+        """Return the object in a pickle. Bytes after its end are ignored."""
+        loaded = cls.from_value(hosted, pickle.loads(pickled))  # noqa: S301 - from a replica
+        loaded.size = len(pickled)
+        return loaded
+
+    def keys(self, name: bytes) -> frozenset[bytes]:
+        """Return the keys that must point to it now."""
+        timer = self.waits.first_timer()
+        if timer is None and not self.waits.has_sessions():
+            return NO_KEYS
+        keys = {SESSION_KEY.pack(SESSION, *call) + name for call in self.waits.sessions()}
+        if timer is not None:
+            keys.add(DUE_KEY.pack(DUE, timer.due) + name)
+        return frozenset(keys)
+
+    def has_sets(self) -> bool:
+        """Return whether the object contains a set, whose order would depend on its history."""
+        parts = [self.instance, self.waits.state()]
+        seen: set[int] = set()
+        while parts:
+            kinds = set(map(type, parts))
+            if any(issubclass(kind, (set, frozenset)) for kind in kinds):
+                return True
+            shared = {kind for kind in kinds if issubclass(kind, (type, FunctionType, ModuleType))}
+            leaves = shared | {str, bytes, int, float, bool, type(None)}
+            new = {id(it): it for it in parts if type(it) not in leaves and id(it) not in seen}
+            seen.update(new)
+            parts = gc.get_referents(*new.values())
+        return False
+
+
+LARGE = b"L"
+"""Follows the pickle of a large object. A pickle itself ends with a dot."""
+
+
+@dataclasses.dataclass
+class Header:
+    """What a worker knows about all objects of a class."""
+
+    count: int = 0
+    """The number of objects."""
+    ended: int = 0
+    """How many sessions have ended while the class had `__concoord_lost__`."""
+    pending: list[int] = dataclasses.field(default_factory=list)
+    """The last of these sessions, as far as some object has yet to be called for them."""
+    sweep: tuple[int, bytes] | None = None
+    """The walk over all objects: for how many pending sessions it is, and its next key."""
+
+    def dump(self) -> bytes | None:
+        """Return the record, or `None` if a new header needs none."""
+        return None if self == Header() else pickle.dumps(dataclasses.astuple(self))
+
+    @classmethod
+    def load(cls, record: tuple[int, bytes] | None) -> Header:
+        """Return the header in a record."""
+        return cls() if record is None else cls(*pickle.loads(record[1]))  # noqa: S301

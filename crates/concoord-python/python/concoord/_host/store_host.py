@@ -1,0 +1,387 @@
+"""Runs steps on the objects of a worker that has a store. A step costs the objects that it touches.
+
+Two kinds of work may concern any number of objects: timers that are due at once, and
+`__concoord_lost__`. An entry does only a part of it. An object that a client calls meanwhile does
+its own share first, so no call that may change it can tell.
+"""
+
+from __future__ import annotations
+
+import functools
+import pickle
+import sys
+from typing import TYPE_CHECKING, Any
+
+from concoord._host import determinism
+from concoord._host import waits as _waits
+from concoord._host.classes import LOST_HOOK
+from concoord._host.due_objects import DueObjects
+from concoord._host.export import Export
+from concoord._host.host import Host, removed_error
+from concoord._host.migrating import migrate_all, restoring
+from concoord._host.object_waits import OWN
+from concoord._host.objects import Objects
+from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header, Loaded
+from concoord._host.state import fork, open_pipe
+
+if TYPE_CHECKING:
+    from concoord._concoord import Records
+    from concoord._host.classes import Classes
+    from concoord._host.host import Step
+    from concoord._host.object_waits import ObjectWaits
+    from concoord._host.state import Pipe
+    from concoord._host.waits import Key
+
+TIMERS_MAX = 500
+"""So many timers fire at the beginning of an entry. The others wait for the next one."""
+
+SWEPT_MAX = 500
+"""One step calls `__concoord_lost__` of so many objects."""
+
+
+class StoreHost(Host):
+    """The objects of a worker from version 2 on."""
+
+    unnamed_class = None
+
+    def __init__(self, classes: Classes, records: Records) -> None:
+        """Start with the objects in the store."""
+        super().__init__(classes)
+        records.reset()
+        self._records = records
+        self._objects = Objects(classes, records)
+        self.fetch = self._objects.fetch
+        self._hooked = sorted(name for name, hosted in classes.items() if hosted.has_lost_hook)
+        self._due: DueObjects | None = None
+        self._with_sessions: set[Key] = set()
+        """The changed objects that the end of a session may concern."""
+        self._current: tuple[Key, Loaded] | None = None
+        self._ended: list[tuple[int, int, Any]] = []
+        self._index = self._entry = self._clock = self._skips = 0
+        self._has_overdue_timers = False
+        self._nobody = _waits.Waits()
+        _waits.set_current(self._nobody)
+
+    def with_store(self, records: Records, keeps_objects: bool) -> StoreHost:
+        """Return this host, or one that has only what the store has."""
+        return self if keeps_objects else StoreHost(self._classes, records)
+
+    def adopt(self, key: Key, instance: Any, waits: ObjectWaits) -> None:
+        """Take over an object that has no record yet."""
+        self._objects.changed[key] = Loaded(None, waits, 0)
+        self._objects.replace(key, instance)
+        if waits.has_sessions():
+            self._with_sessions.add(key)
+
+    def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
+        """Begin a log entry, or a further part of it. Timers fire with the first part only."""
+        determinism.begin(index, time_ms)
+        self._clock = max(self._clock, clock_ms)
+        if index == self._index:
+            return
+        self._index, self._entry = index, self._entry + 1
+        self._has_overdue_timers = False
+        if skips_first:
+            self._suspect()
+            return
+        self._skips = 0
+        for _ in range(TIMERS_MAX):
+            first = self._first_due()
+            if first is None or first[0] > self._clock:
+                return
+            if not self._fire_next(first[1]):
+                break
+        self._has_overdue_timers = True
+
+    def begin_read(self, time_ms: int, /) -> None:
+        """Begin calls that only read."""
+        self._leave()
+        super().begin_read(time_ms)
+
+    def begin_step(self, step: Step, /) -> None:
+        """Begin a step."""
+        key = step[4]
+        if key is not None:
+            if self._has_overdue_timers:
+                while self._fire_next(key):
+                    pass
+            if self._hooked:
+                self._call_lost_hook(key)
+            self._enter(key)
+            _waits.current().step = step
+        # Random numbers depend on the step only, so that they don't change if another step of the
+        # entry is skipped, or was executed by an earlier worker.
+        self._draws.step = step
+
+    def take_ended(self) -> list[tuple[int, int, Any]]:
+        """Return the parked calls that ended: session, sequence number, result or exception."""
+        self._leave()
+        ended, self._ended = self._ended, []
+        return ended
+
+    def wake_at(self) -> int | None:
+        """Return when the next `wake` is due, or `None`."""
+        first = self._first_due()
+        # The leader proposes one entry for each time that it is told.
+        if (self._has_overdue_timers and first and first[0] <= self._clock) or self._is_sweeping():
+            return self._clock + 1
+        return None if first is None else first[0]
+
+    def take_checkpoint_due(self) -> bool:
+        """Return whether many objects have changed since the last call."""
+        is_due, self._objects.is_checkpoint_due = self._objects.is_checkpoint_due, False
+        return is_due
+
+    def end_session(self, session: int) -> None:
+        """Drop the parked calls of a session that ended, release its locks, and call the hooks."""
+        for key in self._objects_of(SESSION_KEY.pack(SESSION, session, 0)[:-8]):
+            found = self._objects.find(key)
+            if found is not None and any(each == session for each, _ in found.waits.sessions()):
+                self._enter(key)
+                waits = found.waits
+                waits.end_session(session)
+                for call in waits.lost_calls(session):
+                    # An earlier call may have cancelled this one.
+                    if waits.stop_timer(call.number):
+                        self._draws.step = ("timer", key, call.number)
+                        self._fire(key, call)
+        for class_name in self._hooked:
+            header = self._objects.header(class_name)
+            header.ended += 1
+            header.pending.append(session)
+        self.wake()
+
+    def wake(self) -> None:
+        """Call `__concoord_lost__` of the next objects."""
+        for class_name in self._hooked:
+            header = self._objects.header(class_name)
+            if not header.pending:
+                continue
+            sessions, start = header.sweep or (len(header.pending), b"")
+            names = self._objects.names(class_name, start, SWEPT_MAX)
+            self._objects.fetch((class_name, name) for name in names)
+            for name in names:
+                self._call_lost_hook((class_name, name))
+            if len(names) == SWEPT_MAX:
+                header.sweep = sessions, OBJECT + names[-1].encode() + b"\0"
+            else:
+                header.sweep, header.pending = None, header.pending[sessions:]
+
+    def cancel(self, session: int, sequence: int) -> bool:
+        """Cancel a parked call. Return False if it no longer waits."""
+        for key in self._objects_of(SESSION_KEY.pack(SESSION, session, sequence)):
+            found = self._objects.find(key)
+            if found is not None and found.waits.is_parked(session, sequence):
+                self._enter(key)
+                parked = found.waits.cancel(session, sequence)
+                if parked is not None:
+                    self._cancelled(key, parked)
+                return True
+        return False
+
+    def remove(self, class_name: str, name: str) -> bool:
+        """Remove an object. Return whether it existed."""
+        return self.exists(class_name, name) and super().remove(class_name, name)
+
+    def remove_class(self, class_name: str) -> None:
+        """End the calls that were parked at the objects of a class that an upgrade has removed."""
+        for key in self._objects.stored_keys(class_name, SESSION):
+            _, session, sequence = SESSION_KEY.unpack_from(key)
+            if sequence:
+                error = removed_error(key[SESSION_KEY.size :].decode())
+                self._ended.append((session, sequence, error))
+
+    def exists(self, class_name: str, name: str) -> bool:
+        """Return whether an object exists. This does not load it."""
+        key = OBJECT + name.encode()
+        changed = self._objects.changed.get((class_name, name))
+        if changed is not None:
+            return changed.instance is not None
+        return self._records.keys(class_name, key, key, 1) == [key]
+
+    def names(self, class_name: str, after: str | None, count: int) -> list[str]:
+        """Return the first names of the objects of a class, or those after a name."""
+        start = b"" if after is None else OBJECT + after.encode() + b"\0"
+        return self._objects.names(class_name, start, count)
+
+    def count(self, class_name: str) -> int:
+        """Return the number of objects of a class."""
+        return self._objects.header(class_name).count
+
+    def save_changes(self, number: int, to: int, status: int) -> int:
+        """Create a checkpoint, as `Objects.save` does."""
+        self._leave()
+        # A replica that starts from this checkpoint does not know what came before it.
+        self._index = self._skips = 0
+        process = self._objects.save(number, to, status)
+        self._due = None
+        self._with_sessions.intersection_update(self._objects.changed)
+        return process
+
+    def saved(self, is_complete: bool, are_still_large: bool) -> None:
+        """End the last checkpoint, as `Objects.saved` does."""
+        self._leave()
+        self._objects.saved(is_complete=is_complete, are_still_large=are_still_large)
+        if not is_complete:
+            self._due = None
+            self._with_sessions.update(self._objects.changed)
+
+    def export_page(
+        self, class_name: str, names: list[str], renamed: dict[str, str], to: int, status: int
+    ) -> int:
+        """Write the stored records of some objects for a worker with other code, in a process."""
+        keys = [HEADER, *(OBJECT + name.encode() for name in names)]
+        found: list[tuple[int, bytes] | None] = []
+        while len(found) < len(keys):
+            found += self._records.get_stored(class_name, keys[len(found) :])
+        hosted = self._classes[class_name]
+        classes = {self._classes[old].cls: new for old, new in renamed.items()}
+
+        def exported(record: tuple[int, bytes]) -> tuple[int, bytes]:
+            with determinism.Apart(), _waits.separate():
+                value = Loaded.load(hosted, record[1]).value(hosted)
+                return record[0], Export(value, classes).dumps()
+
+        def write(pipe: Pipe) -> None:
+            header, *objects = found
+            page = {name: it and exported(it) for name, it in zip(names, objects, strict=True)}
+            pipe.write(pickle.dumps((renamed.get(class_name, class_name), header, page)))
+
+        return fork(write, to, status)
+
+    def migrate(self, pipe: int, migration: tuple[int, int, int]) -> None:
+        """Replace the objects of a page that `export_page` has written by migrated ones.
+
+        `migration` contains the id of the upgrade, its time, and its log time.
+        """
+        upgrade, time_ms, clock_ms = migration
+        with open_pipe(pipe) as file:
+            class_name, old_header, page = pickle.load(file)  # noqa: S301 - from this replica
+        hosted = self._classes[class_name]
+        sample = hosted.create_separate()
+        self._objects.fetch((class_name, name) for name in page)
+        for name, record in page.items():
+            key, new = (class_name, name), None
+            if record is not None:
+                # The defaults of new fields may use the time and random numbers.
+                determinism.begin(upgrade, time_ms)
+                determinism.end()
+                self._draws.step = ("loading", key)
+                with restoring():
+                    new = Loaded.load(hosted, record[1])
+                new.version, new.waits.clock = record[0], clock_ms
+                _waits.set_current(new.waits)
+                determinism.begin(upgrade, time_ms)
+                objects = [(key, OWN, new.instance, sample)]
+                state = functools.partial(new.value, hosted)
+                migrate_all(objects, state, can_wake=self.passes_commands)
+                _waits.set_current(self._nobody)
+            self._objects.overwrite(key, new)
+        header, old = self._objects.header(class_name), Header.load(old_header)
+        header.ended = old.ended
+        if hosted.has_lost_hook:
+            header.pending, header.sweep = old.pending, old.sweep
+
+    def _enter(self, key: Key) -> Any:
+        if self._current is None or self._current[0] != key:
+            self._leave()
+            self._current = key, self._objects.change(key)
+            _waits.set_current(self._current[1].waits)
+        loaded = self._current[1]
+        waits = loaded.waits
+        if loaded.entry != self._entry:
+            loaded.entry, loaded.version = self._entry, self._index
+            loaded.last_old_timer = waits.last_number
+        waits.step, waits.key, waits.clock = None, OWN, self._clock
+        return loaded.instance
+
+    def _leave(self) -> None:
+        """Note what the steps on the current object have done to its `Waits`."""
+        if self._current is None:
+            return
+        (key, loaded), self._current = self._current, None
+        _waits.set_current(self._nobody)
+        waits = loaded.waits
+        for command, value in waits.take_ended():
+            self._ended.append((command.client.session, command.clientcommandnumber, value))
+        if waits.has_sessions():
+            self._with_sessions.add(key)
+        if self._due is not None:
+            self._due.update(key, loaded)
+
+    def _peek(self, key: Key) -> Any:
+        loaded = self._objects.find(key)
+        return None if loaded is None else loaded.instance
+
+    def _replace(self, key: Key, instance: Any) -> None:
+        self._objects.replace(key, instance)
+
+    def _objects_of(self, prefix: bytes) -> list[Key]:
+        """Return the objects that may have keys with that prefix in the index of sessions."""
+        self._leave()
+        stored = {
+            (class_name, key[SESSION_KEY.size :].decode())
+            for class_name in self._classes
+            for key in self._objects.stored_keys(class_name, prefix)
+        }
+        keys = sorted(stored | self._with_sessions)
+        self._objects.fetch(keys)
+        return keys
+
+    def _is_sweeping(self) -> bool:
+        return bool(self._hooked) and any(self._objects.header(it).pending for it in self._hooked)
+
+    def _first_due(self) -> tuple[int, Key] | None:
+        self._leave()
+        if self._due is None:
+            self._due = DueObjects(self._objects, self._classes)
+        return self._due.first()
+
+    def _fire_next(self, key: Key) -> bool:
+        """Fire the first timer of an object, if that is due. Return whether it was."""
+        self._enter(key)
+        loaded = self._objects.changed[key]
+        timer = loaded.waits.first_timer()
+        # A timer never fires with the entry that has set it. Otherwise a method that calls itself
+        # after 0 seconds would never end.
+        if timer is None or timer.due > self._clock or timer.number > loaded.last_old_timer:
+            return False
+        loaded.waits.stop_timer(timer.number)
+        self._draws.step = ("timer", key, timer.number)
+        self._fire(key, timer)
+        return True
+
+    def _call_lost_hook(self, key: Key) -> None:
+        """Call `__concoord_lost__` of an object for the sessions that it has not seen end."""
+        header = self._objects.header(key[0])
+        loaded = self._objects.find(key) if header.pending else None
+        if loaded is None or loaded.sessions_seen == header.ended:
+            return
+        unseen = header.pending[-(header.ended - loaded.sessions_seen) :]
+        self._enter(key)
+        loaded.sessions_seen = header.ended
+        for session in unseen:
+            self._draws.step = ("lost", key, session)
+            self._call_internally(key, LOST_HOOK, session)
+
+    def _suspect(self) -> None:
+        """Drop a timer or a hook if the first steps of several entries in a row are skipped.
+
+        The cluster skips a step at which workers crash, but that may have crashed them instead.
+        """
+        first = self._first_due()
+        due = first[1] if first is not None and first[0] <= self._clock else None
+        self._skips += due is not None or self._is_sweeping()
+        if self._skips < _waits.SKIPS_MAX:
+            return
+        self._skips = 0
+        if due is not None:
+            self._enter(due)
+            timer = _waits.current().timers[0]
+            _waits.current().stop_timer(timer.number)
+            dropped = f"a call of {timer.method} that call_later set"
+        else:
+            for header in map(self._objects.header, self._hooked):
+                header.pending, header.sweep = [], None
+            dropped = f"the pending calls of {LOST_HOOK}"
+        sys.stderr.write(f"dropped {dropped}: it crashes workers\n")

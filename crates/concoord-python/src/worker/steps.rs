@@ -1,0 +1,242 @@
+//! Runs steps and reads with the Python part of a worker.
+
+use bytes::Bytes;
+use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::classes::ClassKind;
+use concoord_protocol::message::{HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress};
+use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::version::Version;
+use pyo3::exceptions::PyBaseException;
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::value::{arguments_to_python, encode_raised, encode_result};
+
+/// The Python part of a worker: a `concoord._host.host.Host`.
+pub(super) struct Host<'py> {
+    pub(super) object: Bound<'py, PyAny>,
+    /// The default class, as long as the keys of the objects leave it out, as in version 1.
+    unnamed_class: Option<String>,
+    /// Whether any method receives its `Command`, and so can make its caller wait.
+    passes_commands: bool,
+    /// The cluster version of the current request. Results that a release has changed depend on it.
+    version: Version,
+}
+
+impl<'py> Host<'py> {
+    pub(super) const fn new(object: Bound<'py, PyAny>) -> Self {
+        Self { object, unnamed_class: None, passes_commands: false, version: Version::V1 }
+    }
+
+    pub(super) fn set_version(&mut self, version: Version) -> PyResult<()> {
+        if std::mem::replace(&mut self.version, version) != version {
+            self.object.call_method1("set_version", (version.0,))?;
+            self.refresh()?;
+        }
+        Ok(())
+    }
+
+    /// Reads what a request may have changed.
+    pub(super) fn refresh(&mut self) -> PyResult<()> {
+        self.unnamed_class = self.object.getattr("unnamed_class")?.extract()?;
+        self.passes_commands = self.object.getattr("passes_commands")?.is_truthy()?;
+        Ok(())
+    }
+
+    /// Returns the key under which the host has an object.
+    fn key<'a>(&self, ObjectName { class, name }: &'a ObjectName) -> (&'a str, &'a str) {
+        (if self.unnamed_class.as_ref() == Some(class) { "" } else { class }, name)
+    }
+
+    /// Makes the host read the records of the objects of these calls together.
+    pub(super) fn fetch(&self, calls: &[HostedCall]) -> PyResult<()> {
+        let mut keys: Vec<_> = calls.iter().filter_map(|call| self.key_of(&call.step)).collect();
+        keys.dedup();
+        if keys.len() > 1 {
+            self.object.call_method1("fetch", (keys,))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the key of the object that a client calls.
+    fn key_of<'a>(&self, step: &'a HostedStep) -> Option<(&'a str, &'a str)> {
+        step.call()
+            .filter(|_| !matches!(step, HostedStep::Query(..)))
+            .map(|it| self.key(&it.object))
+    }
+
+    /// Runs a step. Appends its progress: the calls that it has woken, and then its own.
+    pub(super) fn apply(&self, call: &HostedCall, to: &mut Vec<StepProgress>) -> PyResult<()> {
+        let HostedCall { number, ref step } = *call;
+        // Before the first call, these are calls that a timer has woken.
+        self.add_woken(number, to)?;
+        // Its random numbers and its `Command` depend on these values only.
+        let (CallId { session, sequence }, name) = step.label();
+        let thread = step.call().map_or(0, |call| call.thread);
+        let begun = (session.0, sequence, thread, name, self.key_of(step));
+        self.object.call_method1(intern!(self.object.py(), "begin_step"), (begun,))?;
+        let outcome = self.run(number, step, to)?;
+        self.add_woken(number, to)?;
+        to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
+        Ok(())
+    }
+
+    /// Returns the outcome of a step; `None` if its call is parked.
+    fn run(
+        &self,
+        number: u64,
+        step: &HostedStep,
+        to: &mut Vec<StepProgress>,
+    ) -> PyResult<Option<Outcome>> {
+        let (host, py) = (&self.object, self.object.py());
+        let done = match step {
+            HostedStep::Call(call) => return self.call(intern!(py, "method"), call),
+            HostedStep::Create(call) => return self.call(intern!(py, "creator"), call),
+            HostedStep::Query(call, query) => return self.query(call, query).map(Some),
+            HostedStep::Delete(call) => {
+                let existed = host.call_method1("remove", self.key(&call.object));
+                return Ok(Some(self.outcome(existed)));
+            }
+            HostedStep::Remove(object) => host.call_method1("remove", self.key(object)).map(drop),
+            // The remaining classes may have no method that parks calls.
+            HostedStep::RemoveClass(class) => {
+                host.call_method1("remove_class", (class,)).and_then(|_| self.add_ended(number, to))
+            }
+            HostedStep::EndSession(id) => host.call_method1("end_session", (id.0,)).map(drop),
+            HostedStep::Cancel(call) => self.cancel(number, *call, to),
+            HostedStep::Wake => host.call_method0("wake").map(drop),
+            HostedStep::Skipped => Ok(()),
+        };
+        if let Err(error) = done {
+            // A hook that fails must not affect other objects. Use `display` and not `print`, which
+            // would end the process for a `SystemExit`.
+            error.display(py);
+        }
+        Ok(Some(Outcome::Returned(Bytes::from_static(&[0xf6]))))
+    }
+
+    fn cancel(&self, number: u64, call: CallId, to: &mut Vec<StepProgress>) -> PyResult<()> {
+        if self.object.call_method1("cancel", (call.session.0, call.sequence))?.is_truthy()? {
+            to.push(StepProgress::Woken(number, call, Outcome::Refused(Refusal::Cancelled)));
+        }
+        Ok(())
+    }
+
+    /// Runs a call, which may be parked or wake parked calls. `finder` is the method of the host that
+    /// returns what to call.
+    fn call(&self, finder: &Bound<'py, PyString>, call: &MethodCall) -> PyResult<Option<Outcome>> {
+        let (class, name) = self.key(&call.object);
+        let error = match self.object.call_method1(finder, (class, name, &call.method)) {
+            Ok(method) => match self.execute(&method, call) {
+                Ok(outcome) => return Ok(Some(outcome)),
+                Err(error) => error,
+            },
+            // The constructor failed.
+            Err(error) => return Ok(Some(self.raise(&error))),
+        };
+        let blocking =
+            self.object.call_method1("blocking_outcome", (error.value(self.object.py()),));
+        let blocking = match blocking {
+            Ok(blocking) => blocking,
+            // The `UnblockingReturn` is malformed.
+            Err(error) => return Ok(Some(self.raise(&error))),
+        };
+        Ok(match blocking.extract::<Option<(bool, Bound<'_, PyAny>)>>()? {
+            None => Some(self.raise(&error)),
+            Some((true, _)) => None,
+            Some((false, value)) => Some(self.outcome(Ok(value))),
+        })
+    }
+
+    pub(super) fn read(&self, step: &HostedStep) -> PyResult<Outcome> {
+        if let HostedStep::Query(call, query) = step {
+            return self.query(call, query);
+        }
+        let Some(call) = step.call() else {
+            // The read has crashed earlier workers, and is skipped.
+            return Ok(Outcome::Refused(Refusal::ObjectCrashed));
+        };
+        let (class, name) = self.key(&call.object);
+        let finder = intern!(self.object.py(), "method_for_read");
+        let method = self.object.call_method1(finder, (class, name, &call.method));
+        Ok(method.and_then(|it| self.execute(&it, call)).unwrap_or_else(|it| self.raise(&it)))
+    }
+
+    /// Completes the result of an operation.
+    fn query(&self, call: &MethodCall, query: &Query) -> PyResult<Outcome> {
+        let host = &self.object;
+        let value = match query {
+            Query::Describe(described, missing) => {
+                let exists = host.call_method1("exists", self.key(&call.object))?.is_truthy()?;
+                return Ok(if exists { described } else { missing }.clone());
+            }
+            Query::Classes(list) => {
+                let mut list = list.clone();
+                for class in list.classes.iter_mut().filter(|it| it.kind == ClassKind::Hosted) {
+                    class.objects = host.call_method1("count", (&class.name,))?.extract()?;
+                }
+                list.to_value()
+            }
+            Query::Names(parts, count) => {
+                let mut pairs = Vec::new();
+                for part in parts {
+                    let (class, names): (_, Vec<String>) = match (part, count - pairs.len()) {
+                        (_, 0) => break,
+                        (Listed::Object(object), _) => (&object.class, vec![object.name.clone()]),
+                        (Listed::Class(class, after), left) => {
+                            (class, host.call_method1("names", (class, after, left))?.extract()?)
+                        }
+                    };
+                    let pair = |name| Value::Tuple(vec![class.as_str().into(), Value::Str(name)]);
+                    pairs.extend(names.into_iter().map(pair));
+                }
+                Value::List(pairs)
+            }
+        };
+        Ok(Outcome::Returned(value.encode().expect("it is flat")))
+    }
+
+    /// Executes a method, which may be `None`. All exceptions are returned, including `SystemExit`.
+    fn execute(&self, method: &Bound<'py, PyAny>, call: &MethodCall) -> PyResult<Outcome> {
+        if method.is_none() {
+            let (class, method) = (call.object.class.clone(), call.method.clone());
+            return Ok(Outcome::Refused(Refusal::NoSuchMethod { class, method }));
+        }
+        let (positional, keyword) = match Arguments::decode(&call.arguments) {
+            Ok(arguments) => arguments_to_python(method.py(), &arguments)?,
+            Err(error) => return Ok(Outcome::Refused(Refusal::Malformed(error.to_string()))),
+        };
+        encode_result(&method.call(positional, keyword.as_ref())?, self.version)
+            .map(Outcome::Returned)
+    }
+
+    fn outcome(&self, result: PyResult<Bound<'py, PyAny>>) -> Outcome {
+        let encoded = result.and_then(|result| encode_result(&result, self.version));
+        encoded.map_or_else(|error| self.raise(&error), Outcome::Returned)
+    }
+
+    fn raise(&self, error: &PyErr) -> Outcome {
+        Outcome::Raised(encode_raised(self.object.py(), error, self.version))
+    }
+
+    /// Adds the calls that the call with this number has woken.
+    fn add_woken(&self, number: u64, to: &mut Vec<StepProgress>) -> PyResult<()> {
+        if self.passes_commands { self.add_ended(number, to) } else { Ok(()) }
+    }
+
+    fn add_ended(&self, number: u64, to: &mut Vec<StepProgress>) -> PyResult<()> {
+        let ended = self.object.call_method0(intern!(self.object.py(), "take_ended"))?;
+        for (session, sequence, value) in ended.extract::<Vec<(u64, u64, Bound<'_, PyAny>)>>()? {
+            let is_raised = value.is_instance_of::<PyBaseException>();
+            let outcome =
+                self.outcome(if is_raised { Err(PyErr::from_value(value)) } else { Ok(value) });
+            to.push(StepProgress::Woken(
+                number,
+                CallId { session: SessionId(session), sequence },
+                outcome,
+            ));
+        }
+        Ok(())
+    }
+}

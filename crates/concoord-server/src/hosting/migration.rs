@@ -1,0 +1,170 @@
+//! Migrates the stored objects to new code, a page at a time, while the old code may still run.
+//!
+//! ```text
+//! table ─▶ old worker ─ pickles with the names of fields ─▶ new worker ─ records ─▶ draft
+//! ```
+//!
+//! The migration of an object depends only on its record. So the table may change meanwhile: each
+//! object that a checkpoint writes is migrated again.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_protocol::code::{Code, Migration, UpgradeError};
+use concoord_protocol::fingerprint::RULE;
+use concoord_protocol::message::{ExportPage, OBJECT_KEY};
+use concoord_store::{Follower, Store, StoreError, Table, Tables};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::hosting::record_service::WorkerTables;
+use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
+use crate::node::config::WorkerSpec;
+use crate::storage::SharedStore;
+
+/// A page of objects that have changed has at most so many.
+const PAGE_OBJECTS: usize = 1000;
+
+/// A migration in progress.
+pub(crate) struct Migrator {
+    migration: Migration,
+    new: MigratedProcess,
+    classes: Vec<MigratedClass>,
+}
+
+struct MigratedClass {
+    /// The worker with the old code.
+    exporter: Rc<Worker>,
+    name: String,
+    table: Table,
+    written: Follower,
+}
+
+/// Returns the classes of the old code whose objects must be migrated.
+pub(crate) fn migrated_classes(old: &Code, migration: &Migration) -> Vec<String> {
+    // Each class may store values of any module. Only additions are sure to change no value.
+    let differing = old.fingerprint.differing(&migration.code.fingerprint);
+    let has_changed = differing.into_iter().any(|name| {
+        old.fingerprint.get(name).is_some() && name != RULE && !name.starts_with("class ")
+    });
+    let mut classes = old.classes();
+    classes.retain(|class| !migration.changes.removed.contains(class));
+    classes.retain(|class| has_changed || migration.changes.renamed.contains_key(class));
+    classes
+}
+
+impl Migrator {
+    /// Starts a worker with the new code. `tables` are those of the old code, and `exporter` is a worker
+    /// that has it, with the classes to migrate.
+    pub(crate) async fn start(
+        spec: &WorkerSpec,
+        (store, mut tables): (SharedStore, Tables),
+        exporter: Option<(Rc<Worker>, Vec<String>)>,
+        migration: &Migration,
+    ) -> Result<Self, LoadError> {
+        let mut classes = Vec::new();
+        if let Some((exporter, names)) = exporter {
+            for name in names {
+                let table = tables.remove(&name).unwrap_or_default();
+                let (exporter, written) = (Rc::clone(&exporter), table.follow());
+                classes.push(MigratedClass { exporter, name, table, written });
+            }
+        }
+        // The other classes keep their tables. Those of removed ones tell which calls are parked.
+        let tables = WorkerTables::new(store, tables);
+        let new = MigratedProcess::open(spec, Arc::clone(&migration.code), tables).await?;
+        Ok(Self { migration: migration.clone(), new, classes })
+    }
+
+    /// Migrates all objects once.
+    pub(crate) async fn migrate_all(&mut self) -> Result<(), LoadError> {
+        for class in &self.classes {
+            let mut start = Vec::new();
+            loop {
+                let table = class.table.clone();
+                // It reads the values, since their sizes limit the page.
+                let page = move |store: &Store| store.reader()?.page(&table, OBJECT_KEY, &start);
+                let keys: Vec<Bytes> = with_store(&self.new.tables.store(), page)
+                    .await?
+                    .into_iter()
+                    .map(|it| it.0)
+                    .collect();
+                migrate_page(&mut self.new, class, &keys, &self.migration).await?;
+                let Some(last) = keys.last() else { break };
+                start = [last, &[0][..]].concat();
+            }
+        }
+        Ok(())
+    }
+
+    /// Migrates the objects again that were written since. Returns their number.
+    pub(crate) async fn catch_up(&mut self) -> Result<usize, LoadError> {
+        let mut count = 0;
+        for class in &self.classes {
+            // Each page includes the header of the class, so other keys count as well.
+            for keys in Vec::from_iter(class.written.take()).chunks(PAGE_OBJECTS) {
+                count += keys.len();
+                migrate_page(&mut self.new, class, keys, &self.migration).await?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns the worker with the new code.
+    pub(crate) fn finish(self) -> MigratedProcess {
+        self.new
+    }
+}
+
+async fn migrate_page(
+    new: &mut MigratedProcess,
+    class: &MigratedClass,
+    keys: &[Bytes],
+    migration: &Migration,
+) -> Result<(), LoadError> {
+    let names = keys.iter().filter_map(|key| key.strip_prefix(OBJECT_KEY));
+    let names = names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+    let renamed = migration.changes.renamed.clone();
+    let exported =
+        class.exporter.export(Some(ExportPage { class: class.name.clone(), names, renamed }));
+    // A page that takes so long would not fit into the pause either.
+    let migrated = timeout(migration.timeout, new.migrate_page(migration, exported.await?)).await;
+    let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
+    let changes = migrated.map_err(late)??;
+    let drafts = changes.0.keys().map(|name| (name.clone(), new.tables.of(name))).collect();
+    with_store(&new.tables.store(), move |store| store.write_drafts(&drafts, &changes)).await?;
+    new.confirm_page().await
+}
+
+/// Checks that a migration deletes no objects by accident.
+pub(crate) async fn check_removed(
+    old: &WorkerTables,
+    migration: &Migration,
+) -> Result<(), LoadError> {
+    for class in migration.changes.removed.iter().filter(|_| !migration.changes.deletes_objects) {
+        let (store, table) = (old.store(), old.of(class));
+        let count = with_store(&store, move |store| {
+            let (reader, mut start, mut count) = (store.reader()?, Vec::new(), 0);
+            loop {
+                let keys = reader.keys(&table, OBJECT_KEY, &start, PAGE_OBJECTS)?;
+                let Some(last) = keys.last() else { return Ok(count) };
+                (start, count) = ([last, &[0][..]].concat(), count + keys.len() as u64);
+            }
+        });
+        if let count @ 1.. = count.await? {
+            return Err(LoadError(UpgradeError::HasObjects(class.clone(), count).to_string()));
+        }
+    }
+    Ok(())
+}
+
+/// Uses the store in another thread.
+async fn with_store<T: Send + 'static>(
+    shared: &SharedStore,
+    work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, LoadError> {
+    let store = shared.store.clone();
+    let result = spawn_blocking(move || work(&store)).await.expect("the store does not panic");
+    result.inspect_err(|error| shared.report(error)).map_err(|error| LoadError(error.to_string()))
+}

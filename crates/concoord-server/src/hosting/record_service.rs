@@ -1,0 +1,86 @@
+//! Lets a worker read the store. Each process has a socket for that, and a thread that answers.
+
+use std::io::{self, BufReader, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use concoord_store::remote::Request;
+use concoord_store::{Table, Tables};
+
+use crate::storage::SharedStore;
+
+/// The tables that the processes of one worker read.
+#[derive(Clone)]
+pub(crate) struct WorkerTables(Arc<Shared>);
+
+struct Shared {
+    tables: Mutex<(SharedStore, Tables)>,
+    /// The number of requests that have no answer yet.
+    reads: AtomicUsize,
+}
+
+impl WorkerTables {
+    pub(crate) fn new(store: SharedStore, tables: Tables) -> Self {
+        Self(Arc::new(Shared { tables: Mutex::new((store, tables)), reads: AtomicUsize::new(0) }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (SharedStore, Tables)> {
+        self.0.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn store(&self) -> SharedStore {
+        self.lock().0.clone()
+    }
+
+    /// Replaces the store and the tables. No process may have read them.
+    pub(crate) fn replace(&self, store: SharedStore, tables: Tables) {
+        *self.lock() = (store, tables);
+    }
+
+    /// Returns the table of a class, which may be a new one.
+    pub(crate) fn of(&self, class: &str) -> Table {
+        self.lock().1.entry(class.into()).or_default().clone()
+    }
+
+    /// Returns the tables of these classes, and gives up all others.
+    pub(crate) fn keep(&self, classes: &[String]) -> Tables {
+        let tables: Tables = classes.iter().map(|class| (class.clone(), self.of(class))).collect();
+        self.lock().1.clone_from(&tables);
+        tables
+    }
+
+    /// Whether a process waits for the store. That time is not the fault of its call.
+    pub(crate) fn is_reading(&self) -> bool {
+        self.0.reads.load(Ordering::Relaxed) > 0
+    }
+
+    /// Starts a thread for a new process. Returns the socket for that.
+    pub(crate) fn serve(&self) -> io::Result<OwnedFd> {
+        let (ours, theirs) = UnixStream::pair()?;
+        let this = self.clone();
+        // It ends when the process closes its socket.
+        std::thread::Builder::new().name("records".into()).spawn(move || this.answer(&ours))?;
+        Ok(theirs.into())
+    }
+
+    fn answer(&self, mut socket: &UnixStream) -> io::Result<()> {
+        let mut requests = BufReader::new(socket);
+        loop {
+            let request = Request::receive(&mut requests)?;
+            self.0.reads.fetch_add(1, Ordering::Relaxed);
+            let (shared, table) = (self.store(), self.of(&request.table));
+            let sent = match shared.store.reader().and_then(|it| request.answer(&it, &table)) {
+                Ok(answer) => socket.write_all(&answer),
+                // The process waits until the replica ends it.
+                Err(error) => {
+                    shared.report(&error);
+                    requests.read_exact(&mut [0])
+                }
+            };
+            self.0.reads.fetch_sub(1, Ordering::Relaxed);
+            sent?;
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! A snapshot as a sequence of bytes: its state, and then its block or the stream of its tables.
+//!
+//! These functions read and write the store, so they must not run on the thread of the driver.
+
+use bytes::Bytes;
+use concoord_core::format::durable::{Content, Digest, Snapshot};
+use concoord_protocol::message::SnapshotHeader;
+use concoord_protocol::version::Version;
+use concoord_store::{Export, Import, ImportError, Store, StoreError};
+
+/// Reads the bytes of a snapshot.
+pub(super) struct Outgoing {
+    snapshot: Snapshot,
+    export: Option<Export>,
+}
+
+impl Outgoing {
+    pub(super) fn new(snapshot: Snapshot) -> Self {
+        let export = match &snapshot.content {
+            Content::Tables(view) => Some(Export::new(view.clone())),
+            Content::Nothing | Content::Block(_) => None,
+        };
+        Self { snapshot, export }
+    }
+
+    /// Returns the header for a peer. That of a backup needs the digest of all bytes instead.
+    pub(super) fn header(&self) -> SnapshotHeader {
+        let Snapshot { index, term, ref state, ref content } = self.snapshot;
+        let block = content.block().map(|block| block.len() as u64);
+        let object = self.export.as_ref().map(Export::size).or(block);
+        SnapshotHeader {
+            index,
+            term,
+            state: state.len() as u64,
+            object,
+            digest: digest(&self.snapshot),
+        }
+    }
+
+    /// Whether the digest of [`Outgoing::header`] is that of all bytes.
+    pub(super) const fn is_block(&self) -> bool {
+        self.export.is_none()
+    }
+
+    /// Returns the next bytes from that offset on; none at the end.
+    pub(super) fn read(&mut self, offset: u64) -> Result<Bytes, StoreError> {
+        let rest =
+            |bytes: &Bytes, offset: u64| bytes.slice(offset.min(bytes.len() as u64) as usize..);
+        let Snapshot { state, content, .. } = &self.snapshot;
+        match (offset.checked_sub(state.len() as u64), &mut self.export) {
+            (None, _) => Ok(rest(state, offset)),
+            (Some(offset), Some(export)) => export.read(offset),
+            (Some(offset), None) => {
+                Ok(content.block().map(|it| rest(it, offset)).unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// Returns a digest of a snapshot. It does not read tables: their stream has its own checks.
+fn digest(Snapshot { index, term, state, content }: &Snapshot) -> u64 {
+    let mut digest = Digest::of(*index, *term, state.len() as u64);
+    digest.state(state);
+    match content {
+        Content::Nothing => {}
+        Content::Block(block) => digest.object(block),
+        Content::Tables(view) => digest.object(&view.summaries().digest().to_le_bytes()),
+    }
+    digest.end()
+}
+
+/// Assembles a snapshot. It takes memory for bytes that have arrived, not for the announced size.
+pub(super) struct Incoming {
+    header: SnapshotHeader,
+    received: u64,
+    state: Vec<u8>,
+    block: Vec<u8>,
+    import: Import,
+}
+
+impl Incoming {
+    pub(super) fn new(header: SnapshotHeader, store: Store) -> Self {
+        Self {
+            header,
+            received: 0,
+            state: Vec::new(),
+            block: Vec::new(),
+            import: Import::new(store),
+        }
+    }
+
+    pub(super) const fn received(&self) -> u64 {
+        self.received
+    }
+
+    fn has_tables(&self) -> bool {
+        self.header.object.is_some() && Snapshot::version_of(&self.state) >= Version::V2
+    }
+
+    /// Adds the next bytes.
+    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), ImportError> {
+        let of_state = self.header.state.saturating_sub(self.received).min(bytes.len() as u64);
+        let (state, rest) = bytes.split_at(of_state as usize);
+        self.received += bytes.len() as u64;
+        self.state.extend_from_slice(state);
+        if self.has_tables() {
+            return self.import.push(rest);
+        }
+        self.block.extend_from_slice(rest);
+        Ok(())
+    }
+
+    /// Returns the snapshot, if it is the one that was announced.
+    pub(super) fn finish(self) -> Result<Snapshot, ImportError> {
+        let SnapshotHeader { index, term, object, .. } = self.header;
+        let content = if self.has_tables() {
+            Content::Tables(self.import.finish()?)
+        } else {
+            object.map(|_| self.block.into()).into()
+        };
+        let snapshot = Snapshot { index, term, state: self.state.into(), content };
+        if digest(&snapshot) == self.header.digest {
+            Ok(snapshot)
+        } else {
+            Err(ImportError::Invalid)
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The thread that writes checkpoints to the store. In between it deletes unused tables, and checks
+//! the records. A replica without a data folder has one, too.
+
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use concoord_core::replica::{Event, StoreAction};
+use concoord_store::{Checkpoint, Store, StoreError, Summaries};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use super::file_io::{Kind, is_full, maybe_fail};
+use super::segment_allocator::RETRY;
+use crate::fail_point::maybe_abort;
+use crate::node::inbox::Inbox;
+use crate::task::Task;
+
+/// The pause after each page of the check. So it reads at most 10,000 records or 10 MiB a second.
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause between two checks of all records.
+const CHECK_PAUSE: Duration = Duration::from_secs(600);
+
+/// How often the thread looks for unused tables, and the pause before the first check.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The store, and where any thread reports to the replica.
+#[derive(Clone)]
+pub(crate) struct SharedStore {
+    pub(crate) store: Store,
+    events: UnboundedSender<Event>,
+}
+
+impl SharedStore {
+    /// Returns an empty store that reports to nobody.
+    pub(crate) fn detached() -> Self {
+        Self { store: Store::in_memory(), events: unbounded_channel().0 }
+    }
+
+    /// Tells the replica of an error, unless the disk is only full.
+    pub(crate) fn report(&self, error: &StoreError) {
+        if !matches!(error, StoreError::Full(_)) {
+            self.post(Event::StoreFailed(error.clone()));
+        }
+    }
+
+    fn post(&self, event: Event) {
+        // The replica may have ended.
+        drop(self.events.send(event));
+    }
+}
+
+/// The driver's handle of the thread, which ends with it.
+pub(crate) struct StoreThread {
+    pub(crate) shared: SharedStore,
+    requests: Sender<StoreAction>,
+    _forwarder: Task,
+}
+
+impl StoreThread {
+    /// Starts the thread. It calls `stored` with the index of each checkpoint.
+    pub(crate) fn start(
+        store: Store,
+        stored: impl Fn(u64) + Send + 'static,
+        inbox: Inbox,
+    ) -> io::Result<Self> {
+        let (events, mut received) = unbounded_channel();
+        let (requests, requested) = channel();
+        let shared = SharedStore { store, events };
+        let writer = Writer { shared: shared.clone(), requests: requested, next: None };
+        std::thread::Builder::new().name("store".into()).spawn(move || writer.run(&stored))?;
+        let forwarder = Task::spawn(async move {
+            while let Some(event) = received.recv().await {
+                inbox.post(event);
+            }
+        });
+        Ok(Self { shared, requests, _forwarder: forwarder })
+    }
+
+    pub(crate) fn request(&self, action: StoreAction) {
+        // If the thread has ended, it has reported the reason.
+        drop(self.requests.send(action));
+    }
+}
+
+struct Writer {
+    shared: SharedStore,
+    requests: Receiver<StoreAction>,
+    /// A request for a view that has arrived while the disk was full.
+    next: Option<StoreAction>,
+}
+
+impl Writer {
+    fn run(mut self, stored: &dyn Fn(u64)) {
+        let served = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve(stored)));
+        let panicked = |_| Err(StoreError::Failed("its thread has panicked".into()));
+        if let Err(error) = served.unwrap_or_else(panicked) {
+            self.shared.report(&error);
+        }
+    }
+
+    fn serve(&mut self, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
+        let store = self.shared.store.clone();
+        let (mut delete_at, mut check_at) = (Instant::now(), Instant::now() + IDLE_PAUSE);
+        loop {
+            let idle = delete_at.min(check_at).saturating_duration_since(Instant::now());
+            match self.next.take().map_or_else(|| self.requests.recv_timeout(idle), Ok) {
+                Ok(StoreAction::Commit(checkpoint)) => self.commit(&checkpoint, stored)?,
+                Ok(StoreAction::OpenView) => {
+                    let head = store.head()?.expect("the core asks only after a checkpoint");
+                    self.shared.post(Event::View(head.into()));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            let start = Instant::now();
+            if start >= delete_at {
+                // Deleting needs space, too. It takes at most half of the time.
+                let is_busy = match store.delete_unused() {
+                    Err(StoreError::Full(_)) => false,
+                    deleted => deleted?,
+                };
+                delete_at = Instant::now() + if is_busy { start.elapsed() } else { IDLE_PAUSE };
+            }
+            if start >= check_at {
+                check_at = start + if store.verify_page()? { PAGE_PAUSE } else { CHECK_PAUSE };
+            }
+        }
+    }
+
+    /// Writes a checkpoint. Tries again while the disk is full.
+    fn commit(&mut self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
+        let mut was_full = false;
+        let summaries = loop {
+            match commit(&self.shared.store, checkpoint) {
+                Err(error @ StoreError::Full(_)) if !std::mem::replace(&mut was_full, true) => {
+                    tracing::error!("{error}; the log grows until there is space");
+                }
+                Err(StoreError::Full(_)) => {}
+                committed => break committed?,
+            }
+            match self.requests.recv_timeout(RETRY) {
+                Ok(next) => self.next = Some(next),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+        };
+        if was_full {
+            tracing::info!("the store has space again");
+        }
+        maybe_abort("store::committed");
+        stored(checkpoint.index);
+        self.shared.post(Event::Stored((checkpoint.index, checkpoint.term), summaries));
+        Ok(())
+    }
+}
+
+/// Writes a checkpoint, unless a fail point says otherwise.
+pub(super) fn commit(store: &Store, checkpoint: &Checkpoint) -> Result<Summaries, StoreError> {
+    maybe_fail("commit", Kind::Store).map_err(|error| {
+        (if is_full(&error) { StoreError::Full } else { StoreError::Failed })(error.to_string())
+    })?;
+    store.commit(checkpoint)
+}
