@@ -1,8 +1,8 @@
 """An independent implementation of the frames between a replica and its worker.
 
-`concoord_core::protocol` defines them in Rust: a header of twelve bytes (length, CRC-32C, zeros),
-then a message in postcard's encoding. The second implementation makes sure that tests of the worker
-detect changes of the format.
+`concoord_protocol::message` defines them in Rust: a header of twelve bytes (length, CRC-32C,
+zeros), then a message in postcard's encoding. The second implementation makes sure that tests of
+the worker detect changes of the format.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -71,10 +72,14 @@ COUNTER = "tencounter.TenCounter"
 """The default class, unless a test names another one."""
 
 
-def load(*names: str) -> bytes:
-    return frame(
-        varint(0) + varint(len(names)) + b"".join(map(text, names)) + varint(0) + text(names[0])
-    )
+class Load(bytes):
+    """A frame that comes with the socket of the store."""
+
+
+def load(*names: str, cached_objects: int = 1000) -> Load:
+    classes = varint(len(names)) + b"".join(map(text, names))
+    cache = varint(1) + varint(cached_objects)
+    return Load(frame(varint(0) + classes + varint(0) + text(names[0]) + cache))
 
 
 class CallInfo(NamedTuple):
@@ -99,7 +104,7 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "__concoordwake__": varint(6),
         "__concoordskipped__": varint(7),
     }
-    kind = varint(int(method == "__concoordcreate__"))
+    kind = varint({"__concoordcreate__": 1, "delete object": 8}.get(method, 0))
     rest = varint(info.thread) + name + text(method) + text(arguments(*given))
     return steps.get(method, kind + call + rest)
 
@@ -128,7 +133,21 @@ class Restore(bytes):
     state: bytes
 
 
-def restore(state: bytes) -> Restore:
+Tables = dict[str, dict[bytes, tuple[int, bytes]]]
+"""The records of a store: the version and the value for each key of each table."""
+
+
+class Open(bytes):
+    """A frame after which the worker reads these tables."""
+
+    tables: Tables
+
+
+def restore(state: bytes | Tables) -> Restore | Open:
+    if isinstance(state, dict):
+        opened = Open(frame(varint(8)))
+        opened.tables = state
+        return opened
     made = Restore(frame(varint(4)))
     made.state = state
     return made
@@ -165,7 +184,28 @@ def normalize(number: int, version: int = VERSION) -> StateRequest:
 
 
 def export(number: int) -> StateRequest:
-    return _state_request(7, number, bytes(5))  # no class changes
+    return _state_request(7, number)
+
+
+def save_changes(number: int) -> StateRequest:
+    made = StateRequest(frame(varint(9) + varint(number)))
+    made.number = number
+    return made
+
+
+def stored(number: int) -> bytes:
+    return frame(varint(10) + varint(number))
+
+
+def export_page(number: int, of: str, names: list[str]) -> StateRequest:
+    page = text(of) + varint(len(names)) + b"".join(map(text, names)) + varint(0)
+    return _state_request(11, number, page)
+
+
+def migrate_page(page: bytes) -> Restore:
+    made = Restore(frame(varint(12) + varint(1) + varint(0) + varint(0)))
+    made.state = page
+    return made
 
 
 CANCELLED = 7
@@ -202,10 +242,10 @@ class Reader:
     """Decodes postcard."""
 
     def __init__(self, data: bytes) -> None:
-        self.data = data
+        self.data = memoryview(data)
 
     def take(self, size: int) -> bytes:
-        taken, self.data = self.data[:size], self.data[size:]
+        taken, self.data = bytes(self.data[:size]), self.data[size:]
         assert len(taken) == size
         return taken
 
@@ -243,7 +283,7 @@ class Reader:
         if kind == CANCELLED:
             return Refused(kind, b"")
         # In these tests, only the time of the next timer follows. Skip it.
-        refused = Refused(kind, self.data)
+        refused = Refused(kind, bytes(self.data))
         self.data = b"\0"
         return refused
 
@@ -277,7 +317,20 @@ class Reader:
             return ("snapshot", self.snapshot_number(), self.result(written))
         if kind == 4:
             return ("restored", self.result(lambda: None))
+        if kind == 6:
+            return ("checkpoint due",)
         return ("normalized", self.snapshot_number(), self.result(lambda: None))
+
+    def changes(self):
+        """Decode the changes of tables: each key with its record, or with `None`."""
+
+        def table():
+            name, cleared = self.text(), self.list(self.bytes)
+            assert not cleared
+            record = lambda: (self.varint(), self.bytes())  # noqa: E731
+            return name, dict(self.list(lambda: (self.bytes(), self.option(record))))
+
+        return dict(self.list(table))
 
     def snapshot_number(self) -> int:
         assert self.varint() == FOR_CORE
@@ -294,10 +347,56 @@ def _write(pipe: int, state: bytes) -> None:
         file.write(state)
 
 
+class Store:
+    """Answers the reads of a worker."""
+
+    def __init__(self) -> None:
+        self.tables: Tables = {}
+        self.read: list[bytes] = []
+        """The keys of all records that the worker has read."""
+        self.failure: str | None = None
+
+    def write(self, changes) -> None:
+        for name, records in changes.items():
+            table = {**self.tables.get(name, {}), **records}
+            self.tables = {**self.tables, name: {key: it for key, it in table.items() if it}}
+
+    def serve(self, connection: socket.socket) -> None:
+        with connection, connection.makefile("rb") as requests:
+            while length := int.from_bytes(requests.read(8), "little"):
+                answer = self._answer(Reader(requests.read(length)))
+                if answer is None:
+                    return
+                connection.sendall(len(answer).to_bytes(8, "little") + answer)
+
+    def _answer(self, request: Reader) -> bytes | None:
+        table, kind = self.tables.get(request.text(), {}), request.varint()
+        if kind == 0:
+            keys = request.list(request.bytes)
+            self.read += keys
+            found = [table.get(key) for key in keys]
+            parts = [b"\1" + varint(it[0]) + text(it[1]) if it else b"\0" for it in found]
+        elif kind == 1:
+            self.failure = request.text()
+            return None
+        else:
+            prefix, start, count = request.bytes(), request.bytes(), request.varint()
+            keys = sorted(key for key in table if key.startswith(prefix) and key >= start)
+            parts = [text(key) for key in keys[:count]]
+        return varint(len(parts)) + b"".join(parts)
+
+
 class WorkerProcess:
     """A worker, with the test in the role of its replica."""
 
-    def __init__(self, name: str | None = COUNTER, *more: str, folder: Path = HERE) -> None:
+    def __init__(
+        self,
+        name: str | None = COUNTER,
+        *more: str,
+        folder: Path = HERE,
+        version: int = VERSION,
+        cached_objects: int = 1000,
+    ) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(30)
         environment = {**os.environ, "PYTHONPATH": str(folder)}
@@ -314,11 +413,14 @@ class WorkerProcess:
         self.has_sets = False
         self.number = 0
         self.index = 0
-        self.version = VERSION
+        self.version = version
+        self.store = Store()
+        self.is_checkpoint_due = False
+        self.exit_code = 0
         self.of = name
         self.wake_at: int | None = None
         if name is not None:
-            self.loaded = self.ask(load(name, *more))
+            self.loaded = self.ask(load(name, *more, cached_objects=cached_objects))
 
     def __enter__(self) -> WorkerProcess:
         return self
@@ -326,7 +428,7 @@ class WorkerProcess:
     def __exit__(self, *_: object) -> None:
         self.socket.close()
         try:
-            assert self.process.wait(timeout=30) == 0, (
+            assert self.process.wait(timeout=30) == self.exit_code, (
                 "the worker ends when the connection is closed"
             )
         finally:
@@ -342,6 +444,14 @@ class WorkerProcess:
 
     def send(self, frame: bytes) -> None:
         """Send a frame, with a pipe for the state that it asks for or brings."""
+        if isinstance(frame, Open):
+            self.store.tables = frame.tables
+        if isinstance(frame, Load):
+            ours, theirs = socket.socketpair()
+            threading.Thread(target=self.store.serve, args=[ours], daemon=True).start()
+            with theirs:
+                assert socket.send_fds(self.socket, [frame], [theirs.fileno()]) == len(frame)
+            return None
         if not isinstance(frame, StateRequest | Restore):
             return self.socket.sendall(frame)
         from_, to = os.pipe()
@@ -367,6 +477,9 @@ class WorkerProcess:
         reader = Reader(body)
         answer = reader.answer()
         assert not reader.data
+        if answer == ("checkpoint due",):
+            self.is_checkpoint_due = True
+            return self.answer_without_state()
         return answer
 
     def _with_state(self, kind, number, written):
@@ -417,13 +530,44 @@ class WorkerProcess:
         assert kind == "done"
         return outcome
 
-    def snapshot(self, request=snapshot) -> bytes:
+    def checkpoint(self, *, is_stored: bool = True):
+        """Return the changes of a checkpoint; `None` if it is incomplete, or why it has failed."""
+        self.number += 1
+        assert self.ask(save_changes(self.number)) == ("normalized", self.number, None)
+        _, _, changes = self.answer()
+        if isinstance(changes, Raised) or self.has_sets:
+            return changes if isinstance(changes, Raised) else None
+        changes = Reader(changes).changes()
+        if is_stored:
+            self.store.write(changes)
+            self.send(stored(self.number))
+        return changes
+
+    def migrate_from(self, old: WorkerProcess, names=("",)) -> Raised | None:
+        """Migrate objects of another worker, as an upgrade does."""
+        old.snapshot()
+        page = old.snapshot(lambda number: export_page(number, old.of, list(names)))
+        assert self.ask(restore(self.store.tables)) == ("restored", None)
+        _, result = self.ask(migrate_page(page))
+        if result is None:
+            self.snapshot()
+        return result
+
+    def snapshot(self, request=None) -> bytes | Tables:
+        """Return the state for `restore`: the tables after a checkpoint, or a block."""
+        if request is None and self.version > 1:
+            changes = self.checkpoint()
+            assert isinstance(changes, dict), changes
+            return self.store.tables
+        request = request or snapshot
         kind, number, state = self.ask(request(7))
         assert (kind, number) == ("snapshot", 7)
         assert isinstance(state, bytes), state
         return state
 
-    def normalize(self) -> bytes:
+    def normalize(self) -> bytes | Tables:
+        if self.version > 1:
+            return self.snapshot()
         assert self.ask(normalize(7, self.version)) == ("normalized", 7, None)
         kind, _, state = self.answer()
         assert kind == "snapshot"

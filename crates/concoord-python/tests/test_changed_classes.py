@@ -60,9 +60,12 @@ def upgrade(tmp_path: Path):
 
     def upgrade(old, data, new, shown="repr(self.data)", migration="", version=frames.VERSION):
         with worker(source(old)) as before, worker(source(new, migration)) as after:
+            before.version = after.version = version
             assert before.call("run", f"self.data = {data}") is None
-            state = before.snapshot(frames.export if version > 1 else frames.snapshot)
-            _, result = after.ask(frames.migrate(state, version))
+            if version > 1:
+                result = after.migrate_from(before)
+            else:
+                _, result = after.ask(frames.migrate(before.snapshot(), version))
             if isinstance(result, Raised):
                 return f"refused: {result.error}"
             after.normalize()

@@ -172,8 +172,7 @@ def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
     with WorkerProcess("chain.Chain", folder=tmp_path) as worker:
         worker.call("grow", 20_000)
         assert worker.ask(frames.restore(worker.snapshot())) == ("restored", None)
-        assert worker.ask(frames.migrate(worker.snapshot(frames.export))) == ("restored", None)
-        worker.normalize()
+        assert worker.migrate_from(worker) is None
         assert worker.call("length") == 20_000
 
 
@@ -182,17 +181,17 @@ def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
     with WorkerProcess("chain.Chain", folder=tmp_path) as worker:
         resource.prlimit(worker.process.pid, resource.RLIMIT_DATA, (1 << 30, 1 << 30))
         worker.call("grow", 20_000)
-        worker.snapshot(frames.export)
+        worker.snapshot()
+        worker.snapshot(lambda number: frames.export_page(number, "chain.Chain", [""]))
         worker.call("grow", 100_000)
-        assert "for the memory limit" in str(worker.ask(frames.snapshot(1))[2].error)
+        assert "for the memory limit" in str(worker.checkpoint().error)
 
 
 def test_endless_recursion_of_pickle_fails_only_the_snapshot(tmp_path: Path) -> None:
     header = "class Endless:\n    def __reduce__(self): return list, ([Endless()],)"
     with host(tmp_path, "self.value = Endless() if x else None", header) as worker:
         worker.call("run", 1)
-        *_, result = worker.ask(frames.snapshot(1))
-        assert "nested too deeply" in str(result.error)
+        assert "nested too deeply" in str(worker.checkpoint().error)
         worker.call("run", 0)
         worker.snapshot()
 

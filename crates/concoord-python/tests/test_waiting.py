@@ -203,8 +203,14 @@ def test_reinitializing_an_object_ends_its_parked_calls(locks: WorkerProcess) ->
 
 def owned(worker: WorkerProcess) -> int:
     """Return the number of owned locks in the state."""
-    _, waits = pickle.loads(worker.snapshot())
-    return len(waits._owned)
+    records = [
+        it for table in worker.snapshot().values() for key, it in table.items() if key[:1] == b"o"
+    ]
+    return sum(len(waits[2]) for _, record in records if (waits := _waits_in(record)))
+
+
+def _waits_in(record: bytes):
+    return pickle.loads(record)[1]
 
 
 def test_removing_an_object_removes_its_locks() -> None:
@@ -333,11 +339,14 @@ def test_timers_fire_once_per_entry_however_it_is_divided() -> None:
         # The first entry fires one timer, the next one two, and so on. A timer that a timer sets
         # fires with a later entry.
         assert cut[-1] == 1 + 2 + 3 + 4
-        assert one.wake_at == other.wake_at == 7
+        assert one.wake_at == other.wake_at == 8
 
 
 def test_restored_worker_fires_no_timer_twice_within_an_entry() -> None:
-    with WorkerProcess("waiting.Timed") as worker, WorkerProcess("waiting.Timed") as other:
+    with (
+        WorkerProcess("waiting.Timed", version=1) as worker,
+        WorkerProcess("waiting.Timed", version=1) as other,
+    ):
         worker.apply(("at_once",))
         assert worker.apply(("count",)) == [1]
         assert other.ask(restore(worker.snapshot())) == ("restored", None)

@@ -1,9 +1,7 @@
 from __future__ import annotations
 
-import datetime
 import os
 import signal
-import socket
 import struct
 import sys
 
@@ -55,11 +53,9 @@ def test_calls_are_executed_in_order_and_answered_by_number(worker: WorkerProces
 
 def test_frames_that_arrive_together_are_answered_in_order(worker: WorkerProcess) -> None:
     calls = [frames.apply(index, 0, [(index, ("increment", (1,)))]) for index in range(1, 51)]
-    answers = worker.ask(*calls, frames.snapshot(9), frames.read([(51, ("getvalue",))]))
-    done = [answer for answer in answers if answer[0] == "done"]
+    answers = worker.ask(*calls, frames.read([(51, ("getvalue",))]))
     expected = [("done", [(index, index)], None) for index in range(1, 51)]
-    assert done == [*expected, ("done", [(51, 50)], None)]
-    assert sorted(answer[0] for answer in answers[50:]) == ["done", "snapshot"]
+    assert answers == [*expected, ("done", [(51, 50)], None)]
 
 
 @pytest.mark.parametrize("entries", [1, 2])
@@ -214,95 +210,6 @@ def test_random_numbers_depend_only_on_the_entry_and_the_call(worker: WorkerProc
 def test_non_deterministic_operations_are_refused(worker: WorkerProcess, how: str) -> None:
     assert type(worker.call("reach_out", how).error) is NonDeterministicError
     assert worker.call("increment") == 10
-
-
-def test_snapshot_contains_exactly_the_calls_before_it(worker: WorkerProcess) -> None:
-    worker.apply(("increment",), ("keep", ("k", "v")), ("keep_dates",))
-    answers = worker.ask(frames.snapshot(1), frames.apply(9, 0, [(90, ("increment",))]))
-    states = [answer for answer in answers if answer[0] == "snapshot"]
-    [(_, number, state)] = states
-    assert number == 1
-    with WorkerProcess() as other:
-        assert other.ask(frames.restore(state)) == ("restored", None)
-        assert other.call("getvalue") == 10
-        assert other.call("__getitem__", "k")[0] == "v"
-        assert str(other.call("__getitem__", "at")).startswith("2023-11-14 22:13:20")
-
-
-def test_restored_and_original_worker_write_the_same_snapshot(worker: WorkerProcess) -> None:
-    # These strings are the same objects as the names of attributes here, but not after a restore.
-    day = {"at": datetime.date(2026, 1, 1)}
-    worker.apply(("keep", ("value", "value"), day), ("keep", ("seen", ["value"]), day))
-    with WorkerProcess() as other:
-        other.ask(frames.restore(worker.snapshot()))
-        for each in (worker, other):
-            each.apply(("increment",), ("keep", ("more", "value"), day), index=10)
-        assert worker.snapshot() == other.snapshot()
-
-
-def test_state_of_several_megabytes_can_be_saved_and_restored(worker: WorkerProcess) -> None:
-    for key in range(8):
-        worker.call("keep", key, os.urandom(1 << 20))
-    state = worker.snapshot()
-    assert len(state) > 8 << 20
-    with WorkerProcess() as other:
-        assert other.ask(frames.restore(state)) == ("restored", None)
-        assert other.snapshot() == state
-
-
-def test_calls_continue_while_a_large_snapshot_is_written(worker: WorkerProcess) -> None:
-    worker.call("keep", "large", os.urandom(8 << 20))
-    from_, to = os.pipe()
-    # Calls are executed although no one reads the state.
-    socket.send_fds(worker.socket, [frames.snapshot(1)], [to])
-    os.close(to)
-    assert worker.apply(("increment",), ("increment",)) == [10, 20]
-    with open(from_, "rb") as pipe:
-        state = pipe.read()
-    kind, number, written = worker.answer_without_state()
-    assert (kind, number, written.size) == ("snapshot", 1, len(state))
-
-
-def test_class_can_define_its_own_snapshot_format() -> None:
-    name = "tencounter.Hooked"
-    with WorkerProcess(name) as worker, WorkerProcess(name) as other:
-        assert worker.apply(("add",), ("add",)) == [1, 2]
-        assert other.ask(frames.restore(worker.snapshot())) == ("restored", None)
-        assert other.apply(("add",), ("times_restored",)) == [3, 1]
-        assert worker.call("times_restored") == 0
-        assert isinstance(worker.call("__concoord_snapshot__"), Refused)
-
-
-def test_normalized_sets_have_the_same_order_on_all_replicas() -> None:
-    name = "tencounter.Bag"
-    words = [f"word {number}" for number in range(300)]
-    with WorkerProcess(name) as lived, WorkerProcess(name) as joined, WorkerProcess(name) as late:
-        for each in range(0, 300, 7):
-            lived.call("put", *words[each:], *words[:each])
-        lived.call("pop", 200)
-        late.ask(frames.restore(lived.snapshot()))
-        assert lived.has_sets
-        assert late.call("all") != lived.call("all"), "restoring changes the order of a set"
-        state = lived.normalize()
-        joined.ask(frames.restore(state))
-        for each in (lived, joined):
-            each.call("put", *words[:40])
-        assert lived.call("pop", 90) == joined.call("pop", 90)
-        assert lived.call("all") == joined.call("all")
-
-
-def test_snapshot_reports_whether_the_state_contains_sets(worker: WorkerProcess) -> None:
-    worker.call("keep", "k", [1, {"a": (2, 3)}])
-    worker.snapshot()
-    assert not worker.has_sets
-
-
-def test_malformed_state_changes_nothing(worker: WorkerProcess) -> None:
-    worker.call("increment")
-    kind, outcome = worker.ask(frames.restore(b"nonsense"))
-    assert kind == "restored"
-    assert isinstance(outcome, Raised)
-    assert worker.call("getvalue") == 10
 
 
 @pytest.mark.parametrize(
