@@ -563,7 +563,10 @@ impl Journal {
         number: u64,
         mut saved: SavedChanges,
     ) -> Option<Event> {
-        self.crashes = 0;
+        // The next worker repeats this checkpoint without the skipped call.
+        if self.progress.is_invalid {
+            return None;
+        }
         let is_repeated = number <= self.checkpoints.reported;
         if let SavedChanges::Complete(_, changes) = &mut saved {
             self.progress.carried.merge(std::mem::take(changes));
@@ -578,6 +581,8 @@ impl Journal {
     }
 
     fn report_changes(&mut self, number: u64, saved: SavedChanges) -> Event {
+        // A checkpoint that is only repeated says nothing about the crashes at a later one.
+        self.crashes = 0;
         self.checkpoints.reported = number;
         self.checkpoints.failure = match &saved {
             SavedChanges::Failed(reason) => Some((number, reason.clone())),
