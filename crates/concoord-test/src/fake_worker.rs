@@ -14,17 +14,19 @@ use std::process;
 use std::thread;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{
-    FromWorker, HostedCall, HostedStep, MethodCall, StepProgress, ToWorker, Written, read_message,
-    take_frame, write_frame,
+    FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, Written,
+    read_message, take_frame, write_frame,
 };
 use concoord_protocol::value::Value;
+use concoord_store::remote::Remote;
+use concoord_store::{NamedChanges, Source};
 use rustix::cmsg_space;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
@@ -38,11 +40,31 @@ pub const HANGS_OF_SNAPSHOT: &str = "hangs_of_snapshot";
 /// If the folder of the test contains a file with this name, the worker loads other code.
 pub const CHANGED: &str = "changed";
 
+/// If the folder of the test contains a file with this name, each checkpoint crashes the worker.
+pub const DIES_OF_CHECKPOINT: &str = "dies_of_checkpoint";
+
+/// Besides its total, the object has so many records that never change. The method `intact` reads
+/// them from the store, and counts those that are right.
+pub const BALLAST_RECORDS: usize = 256;
+
+/// The size of each of them.
+pub const BALLAST_BYTES: usize = 8 << 10;
+
+/// Each of them repeats these bytes, so that a test can find it in a file.
+pub const BALLAST: &[u8] = b"ballast ";
+
+/// The key of the record with the total.
+const TOTAL: &[u8] = b"total";
+
 /// An object with a total. Some of its methods crash or hang.
 #[derive(Default)]
 struct Fake {
     total: u64,
+    class: String,
     scratch: PathBuf,
+    records: Option<Remote<UnixStream>>,
+    /// Whether a checkpoint has the ballast.
+    has_ballast: bool,
 }
 
 impl Fake {
@@ -57,6 +79,7 @@ impl Fake {
         match step.call().map_or("total", |call| &call.method) {
             "add" => self.total += 1,
             "total" => {}
+            "intact" => return self.count_intact(),
             "die" => process::exit(7),
             "hang" => thread::sleep(Duration::from_secs(600)),
             "die_once" if self.first_time() => process::exit(7),
@@ -71,6 +94,42 @@ impl Fake {
         File::create_new(self.scratch.join("tried")).is_ok()
     }
 
+    /// Reads a record from the store.
+    fn get(&mut self, key: impl Into<Bytes>) -> Option<Bytes> {
+        let records = self.records.as_mut().expect("the class is loaded");
+        // The replica has ended.
+        let Ok(mut found) = records.get(&self.class, &[key.into()]) else { process::exit(0) };
+        found.remove(0).map(|record| record.value)
+    }
+
+    fn count_intact(&mut self) -> u64 {
+        let right = Some(ballast());
+        (0..BALLAST_RECORDS).filter(|nth| self.get(nth.to_string()) == right).count() as u64
+    }
+
+    /// Returns the records for a checkpoint.
+    fn changes(&mut self) -> NamedChanges {
+        let mut changes = NamedChanges::default();
+        let table = changes.of(&self.class);
+        table.put(TOTAL, self.total, self.total.to_le_bytes().to_vec());
+        if !std::mem::replace(&mut self.has_ballast, true) {
+            (0..BALLAST_RECORDS).for_each(|nth| table.put(nth.to_string(), 0, ballast()));
+        }
+        changes
+    }
+
+    fn serve(&mut self, asked: ToWorker, pipes: &mut VecDeque<File>, to: &mut BytesMut) {
+        if let ToWorker::SaveChanges(number) = asked {
+            if self.scratch.join(DIES_OF_CHECKPOINT).exists() {
+                process::exit(7)
+            }
+            write_frame(&FromWorker::Checkpointed(SnapshotId::Core(number), Ok(())), to);
+        }
+        if !matches!(asked, ToWorker::Stored(_)) {
+            write_frame(&self.answer(asked, pipes), to);
+        }
+    }
+
     fn answer(&mut self, asked: ToWorker, pipes: &mut VecDeque<File>) -> FromWorker {
         match asked {
             ToWorker::Load { classes, .. } if classes == ["fake.Missing"] => {
@@ -81,9 +140,10 @@ impl Fake {
                 process::exit(3)
             }
             ToWorker::Load { mut classes, .. } => {
-                // It has no records.
-                pipes.pop_front();
+                let socket = OwnedFd::from(pipes.pop_front().expect("the request has a socket"));
+                self.records = Some(Remote::new(socket.into()));
                 let class = classes.remove(0);
+                self.class.clone_from(&class);
                 if class == "fake.Hangs" {
                     thread::sleep(Duration::from_secs(600));
                 }
@@ -114,10 +174,7 @@ impl Fake {
                 // Larger than the pipe's buffer.
                 let mut state = vec![0; 2 << 20];
                 state[..8].copy_from_slice(&self.total.to_le_bytes());
-                let mut pipe = pipes.pop_front().expect("the request has a pipe");
-                pipe.write_all(&state).expect("the replica reads");
-                let bytes = state.len() as u64;
-                FromWorker::Snapshot(id, Ok(Written { bytes, has_sets: false }))
+                write_state(id, &state, pipes)
             }
             ToWorker::Restore | ToWorker::Migrate { .. } => {
                 let mut state = Vec::new();
@@ -129,19 +186,40 @@ impl Fake {
                 self.total = u64::from_le_bytes(*total);
                 FromWorker::Restored(Ok(()))
             }
-            ToWorker::Open
-            | ToWorker::SaveChanges(_)
-            | ToWorker::Stored(_)
-            | ToWorker::ExportPage(..)
-            | ToWorker::MigratePage { .. } => unreachable!("this worker has no store"),
+            ToWorker::Open => {
+                let total = self.get(TOTAL).and_then(|total| total.first_chunk().copied());
+                (self.total, self.has_ballast) =
+                    (total.map_or(0, u64::from_le_bytes), total.is_some());
+                FromWorker::Restored(Ok(()))
+            }
+            ToWorker::SaveChanges(number) => {
+                write_state(SnapshotId::Core(number), &self.changes().encode(), pipes)
+            }
+            ToWorker::Stored(_) => unreachable!("it has no answer"),
+            ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } => {
+                unreachable!("this worker takes part in no upgrade")
+            }
         }
     }
 }
 
+fn ballast() -> Bytes {
+    BALLAST.repeat(BALLAST_BYTES / BALLAST.len()).into()
+}
+
+fn write_state(id: SnapshotId, state: &[u8], pipes: &mut VecDeque<File>) -> FromWorker {
+    let mut pipe = pipes.pop_front().expect("the request has a pipe");
+    pipe.write_all(state).expect("the replica reads");
+    FromWorker::Snapshot(id, Ok(Written { bytes: state.len() as u64, has_sets: false }))
+}
+
 fn interface(class: String) -> Interface {
-    let method =
-        |name: &str| Method { name: name.into(), read_only: name == "total", ..Method::default() };
-    let names = ["add", "total", "die", "hang", "die_once", "hang_once"];
+    let method = |name: &str| Method {
+        name: name.into(),
+        read_only: ["total", "intact"].contains(&name),
+        ..Method::default()
+    };
+    let names = ["add", "total", "intact", "die", "hang", "die_once", "hang_once"];
     Interface { class, doc: String::new(), methods: names.map(method).into() }
 }
 
@@ -160,7 +238,7 @@ pub fn run() -> ! {
     loop {
         while let Some(frame) = take_frame(&mut pending, FRAME_BYTES_MAX).unwrap() {
             let mut answer = BytesMut::new();
-            write_frame(&fake.answer(read_message(&frame).unwrap(), &mut pipes), &mut answer);
+            fake.serve(read_message(&frame).unwrap(), &mut pipes, &mut answer);
             socket.write_all(&answer).unwrap();
         }
         if receive(&socket, &mut pending, &mut pipes) == 0 {

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use concoord::{Client, Options, Status, status_of};
-use concoord_protocol::message::{ClientHello, Hello, PREAMBLE, Request, write_frame};
+use concoord_protocol::message::{CacheLimit, ClientHello, Hello, PREAMBLE, Request, write_frame};
 use concoord_protocol::value::{Arguments, Value};
 use concoord_server::{ObjectSpec, ReplicaConfig, WorkerSpec, run, runtime};
 use concoord_test::{SOON, fake_worker, until};
@@ -49,12 +49,15 @@ enum Trigger {
 }
 
 /// Every fail point with the fault that is injected there.
-const STEPS: [(&str, &str, Trigger); 21] = [
+const STEPS: [(&str, &str, Trigger); 24] = [
     ("driver::recover", "return(abort)", Trigger::Load),
     ("driver::turn", "100*off->return(abort)", Trigger::Load),
     ("driver::persist", "30*off->return(abort)", Trigger::Load),
     ("driver::stored", "30*off->return(abort)", Trigger::Load),
-    ("driver::save", "return(abort)", Trigger::Load),
+    ("driver::store", "return(abort)", Trigger::Load),
+    ("storage::commit-store", "1*off->return(abort)", Trigger::Load),
+    ("storage::commit-store", "return(abort)", Trigger::ReceiveSnapshot),
+    ("store::committed", "return(abort)", Trigger::Load),
     ("driver::send", "30*off->return(abort)", Trigger::Load),
     ("driver::answer", "return(abort)", Trigger::Client),
     ("driver::contacts", "return(abort)", Trigger::Load),
@@ -106,6 +109,7 @@ fn replica_process() {
     let worker = WorkerSpec {
         classes: vec![scratch.into()],
         packages: None,
+        cache: CacheLimit::default(),
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,

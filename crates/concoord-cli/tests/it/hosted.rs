@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::CacheLimit;
 use concoord_server::{ObjectSpec, WorkerSpec};
 use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;
@@ -16,6 +17,7 @@ fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
     let spec = WorkerSpec {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
+        cache: CacheLimit::default(),
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_millis(500),

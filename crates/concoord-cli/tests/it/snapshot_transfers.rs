@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use concoord_protocol::message::CacheLimit;
 use concoord_server::{ObjectSpec, WorkerSpec};
 use concoord_test::{SOON, fake_worker, until};
 
 use crate::client::Client;
 use crate::threads::Running;
 
-/// Size of the fake object's state in bytes.
-const STATE: usize = 2 << 20;
+/// Size of the fake object's records in bytes.
+const STATE: usize = fake_worker::BALLAST_RECORDS * fake_worker::BALLAST_BYTES;
 
 /// A relay in front of a replica. It closes each connection after a number of bytes.
 struct CuttingRelay {
@@ -75,6 +76,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
     let spec = WorkerSpec {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
+        cache: CacheLimit::default(),
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_secs(5),
@@ -94,12 +96,15 @@ fn join(scratch: &Path, after: usize) -> (Running, Running, CuttingRelay) {
 }
 
 #[test]
-fn snapshot_transfer_continues_after_its_connection_broke() {
+fn transfer_of_tables_continues_after_its_connection_broke() {
     let scratch = tempfile::tempdir().unwrap();
     // Not a multiple of the chunk size.
     let (_first, second, relay) = join(scratch.path(), 700_001);
     let second = second.wait_until_serving();
-    assert_eq!(Client::open(second.address).integer("add"), 2);
+    let mut client = Client::open(second.address);
+    assert_eq!(client.integer("add"), 2);
+    let all: i64 = fake_worker::BALLAST_RECORDS.try_into().unwrap();
+    until("its store has all records", || client.integer("intact") == all);
     let (cuts, forwarded) = (relay.shared.cuts.load(Relaxed), relay.shared.forwarded.load(Relaxed));
     assert!(cuts >= 2, "{cuts} cuts");
     // Each broken connection repeats a part of a chunk at most.

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::durable::{Content, Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_protocol::limits::SEGMENT_BYTES;
 use concoord_test::{Need, lacks};
 use tempfile::TempDir;
@@ -82,7 +82,7 @@ fn restored(index: u64) -> Record {
 
 fn snapshot(index: u64) -> Snapshot {
     let state = Bytes::from(vec![u8::try_from(index).unwrap(); 1000]);
-    Snapshot { index, term: 1, state, object: Some(Bytes::from_static(b"object")) }
+    Snapshot { index, term: 1, state, content: Content::Block(Bytes::from_static(b"object")) }
 }
 
 fn plain(number: u64, records: Vec<Record>) -> Persist {
@@ -352,7 +352,7 @@ fn missing_files_are_detected() {
         // The unused next segment does not pass for the first one.
         (&["log-1"][..], "log-1 is missing"),
         (&["log-1", "log-2"], "the log (log-*) is missing"),
-        (&["snapshot-0"], "the snapshot (snapshot-*) is missing"),
+        (&["snapshot-0"], "the state (store-* or snapshot-*) is missing"),
         (&["identity"], "the file identity is missing"),
     ] {
         let folder = used();

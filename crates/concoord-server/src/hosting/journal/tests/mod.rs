@@ -1,38 +1,16 @@
 //! Tests of the journal without a worker.
 
+mod blocks;
 mod restarts;
+mod stored;
 
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::message::{HostedStep, read_message, take_frame};
 use concoord_protocol::version::Version;
 use concoord_test::fake_worker;
 
-use super::requests::{JOURNAL_CALLS_MAX, calls_of};
+use super::requests::calls_of;
 use super::*;
-
-#[test]
-fn export_is_requested_again_if_a_later_snapshot_finishes_first() {
-    let mut journal = Journal::new(Duration::MAX, Duration::MAX);
-    let mut exported = journal.export(Some(ClassChanges::default()));
-    journal.add(WorkerAction::Snapshot(SnapshotId::Core(1)));
-    let next = |journal: &mut Journal| journal.send(Instant::now(), &mut BytesMut::new());
-    let state = |bytes: &'static str| Ok(SavedState { bytes: bytes.into(), has_sets: false });
-    let NextMessage::SaveState(ToWorker::Export(first, _), _) = next(&mut journal) else {
-        panic!()
-    };
-    assert_eq!(
-        next(&mut journal),
-        NextMessage::SaveState(ToWorker::Snapshot(SnapshotId::Core(1)), SnapshotId::Core(1))
-    );
-
-    journal.receive_state(SnapshotId::Core(1), state("by position"));
-    let NextMessage::SaveState(ToWorker::Export(second, _), _) = next(&mut journal) else {
-        panic!()
-    };
-    journal.receive_state(first, state("late"));
-    journal.receive_state(second, state("by name"));
-    assert_eq!(exported.try_recv().unwrap().unwrap(), "by name");
-}
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -45,18 +23,6 @@ fn apply(number: u64) -> WorkerAction {
         version: Version::V2,
         calls: vec![call],
     }
-}
-
-/// The requests of a journal that contains only this call, which the worker has received.
-fn only_sent(number: u64) -> Requests {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(apply(number));
-    send(&mut journal);
-    journal.requests
-}
-
-fn state(has_sets: bool) -> SavedState {
-    SavedState { bytes: Bytes::from_static(b"state"), has_sets }
 }
 
 fn done(number: u64) -> FromWorker {
@@ -85,64 +51,6 @@ fn send(journal: &mut Journal) -> usize {
 }
 
 #[test]
-fn long_journal_requests_a_snapshot_and_continues_from_it() {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    let last = JOURNAL_CALLS_MAX as u64 + 1;
-    for number in 1..=last {
-        journal.add(apply(number));
-        send(&mut journal);
-        journal.receive(done(number), Instant::now()).unwrap();
-    }
-    assert_eq!(journal.requests.unfinished_snapshot(), Some(SnapshotId::Journal(1)));
-    journal.add(apply(last + 1));
-    assert_eq!(send(&mut journal), 1);
-    // The core has not requested this snapshot. It only learns that the state can be saved.
-    let saved = journal.receive_state(SnapshotId::Journal(1), Ok(state(false)));
-    assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Journal(1), Ok(_)))));
-    assert_eq!(journal.requests, only_sent(last + 1));
-    journal.receive(done(last + 1), Instant::now()).unwrap();
-    journal.worker_ended();
-    assert_eq!(send(&mut journal), 2, "the saved state and the call after it");
-}
-
-#[test]
-fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(apply(1));
-    journal.add(WorkerAction::Snapshot(SnapshotId::Core(2)));
-    send(&mut journal);
-    journal.receive(done(1), Instant::now()).unwrap();
-    let sets_found = journal.receive_state(SnapshotId::Core(2), Ok(state(true)));
-    assert!(matches!(sets_found, Some(Event::SetsFound(SnapshotId::Core(2)))));
-    assert!(journal.saved_state.is_none());
-    journal.add(WorkerAction::Checkpoint(SnapshotId::Core(3), Version::V2));
-    journal.add(apply(4));
-    assert_eq!(send(&mut journal), 2);
-    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(3), Ok(())), Instant::now()).unwrap();
-    journal.receive(done(4), Instant::now()).unwrap();
-    let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
-    assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
-    assert!(journal.saved_state_is(&state(true).bytes));
-    assert_eq!(journal.requests, only_sent(4), "the call that came later");
-}
-
-#[test]
-fn new_worker_repeats_the_checkpoint_at_the_same_index() {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(WorkerAction::Checkpoint(SnapshotId::Core(1), Version::V2));
-    send(&mut journal);
-    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(1), Ok(())), Instant::now()).unwrap();
-    let lost = journal
-        .receive_state(SnapshotId::Core(1), Err("the process that wrote it was killed".into()));
-    assert!(matches!(lost, Some(Event::Snapshot(SnapshotId::Core(1), Err(_)))));
-    journal.worker_ended();
-    assert_eq!(send(&mut journal), 1);
-    assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
-    send(&mut journal);
-    assert!(matches!(journal.worker_ended(), Some(Event::Restored(Err(_)))));
-}
-
-#[test]
 fn unexpected_answers_are_rejected() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(apply(1));
@@ -151,16 +59,6 @@ fn unexpected_answers_are_rejected() {
     assert!(journal.receive(done(2), Instant::now()).is_err());
     assert!(journal.receive(FromWorker::Restored(Ok(())), Instant::now()).is_err());
     assert!(journal.receive(done(1), Instant::now()).is_ok());
-}
-
-#[test]
-fn snapshot_fails_after_two_crashes() {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    journal.add(WorkerAction::Snapshot(SnapshotId::Core(1)));
-    send(&mut journal);
-    assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
-    send(&mut journal);
-    assert!(matches!(journal.worker_ended(), Some(Event::Snapshot(SnapshotId::Core(1), Err(_)))));
 }
 
 #[test]

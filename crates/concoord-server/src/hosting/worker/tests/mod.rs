@@ -4,9 +4,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::message::{HostedCall, StepProgress};
+use concoord_protocol::message::{CacheLimit, HostedCall, StepProgress};
 use concoord_protocol::value::Value;
-use concoord_test::fake_worker::{self, CHANGED, HANGS_OF_SNAPSHOT};
+use concoord_store::Checkpoint;
+use concoord_test::fake_worker::{
+    self, BALLAST_RECORDS, CHANGED, DIES_OF_CHECKPOINT, HANGS_OF_SNAPSHOT,
+};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
@@ -26,6 +29,7 @@ fn spec(class: &str) -> WorkerSpec {
     WorkerSpec {
         classes: vec![class.into()],
         packages: None,
+        cache: CacheLimit::default(),
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
@@ -309,5 +313,51 @@ fn load_errors_say_why() {
         let mut absent = spec("fake.Any");
         absent.commands = vec![vec!["/nonexistent/python".into()]];
         assert!(why(absent).await.starts_with("/nonexistent/python can't be started"));
+    });
+}
+
+/// Writes the checkpoint with that number into the store, as the core would.
+async fn store_checkpoint(hosted: &mut Hosted, number: u64) {
+    let Event::Changes(reported, SavedChanges::Complete(tables, changes)) = hosted.event().await
+    else {
+        panic!("no complete checkpoint")
+    };
+    assert_eq!(reported, number);
+    let checkpoint = Checkpoint { index: number, tables, changes, ..Checkpoint::default() };
+    hosted.worker.tables().store().store.commit(&checkpoint).expect("it is in memory");
+    hosted.worker.request(WorkerAction::Stored(number));
+}
+
+#[test]
+fn new_worker_reads_the_checkpoint_from_the_store() {
+    hosted(|mut hosted| async move {
+        hosted.apply(&["add", "add"]);
+        assert_eq!(hosted.done(2).await, [(1, Ok(1)), (2, Ok(2))]);
+        hosted.worker.request(WorkerAction::SaveChanges(3));
+        store_checkpoint(&mut hosted, 3).await;
+        hosted.apply(&["add", "die_once", "intact"]);
+        let all = BALLAST_RECORDS.try_into().expect("it is small");
+        assert_eq!(hosted.done(3).await, [(3, Ok(3)), (4, Ok(103)), (5, Ok(all))]);
+    });
+}
+
+#[test]
+fn checkpoint_after_one_that_crashed_the_workers_has_all_changes() {
+    let scratch = tempfile::tempdir().expect("it can be created");
+    let deadly = scratch.path().join(DIES_OF_CHECKPOINT);
+    std::fs::write(&deadly, "").expect("it can be written");
+    run_local(async {
+        let mut hosted = Hosted::load(scratch.path()).await;
+        hosted.apply(&["add"]);
+        assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
+        hosted.worker.request(WorkerAction::SaveChanges(2));
+        assert!(matches!(hosted.event().await, Event::Changes(2, SavedChanges::Failed(_))));
+        hosted.apply(&["add"]);
+        assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
+        std::fs::remove_file(&deadly).expect("it exists");
+        hosted.worker.request(WorkerAction::SaveChanges(3));
+        store_checkpoint(&mut hosted, 3).await;
+        hosted.apply(&["die_once"]);
+        assert_eq!(hosted.done(1).await, [(3, Ok(102))]);
     });
 }
