@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -59,6 +59,10 @@ torture:
 	@scripts/packages
 	@scripts/torture
 	@scripts/torture --durable
+
+bench-state:
+	@scripts/test wheel
+	@.venv/bin/python scripts/bench_state.py $(STATES)
 
 bench:
 	@scripts/bench

@@ -1,0 +1,258 @@
+"""A worker with a store: what it loads and writes, and that its cache changes no result."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import socket
+
+import frames
+import pytest
+from frames import CallInfo, Parked, Raised, Woken, WorkerProcess
+
+ACCOUNT, HOOKED = "stored.Account", "stored.Hooked"
+LOST, WAKE, CANCEL = "__concoordlost__", "__concoordwake__", "__concoordcancel__"
+SEEDS = int(os.environ.get("WORKER_SEEDS", "2"))
+
+
+def call(name: object, method: str, *args: object, session: int = 1, of: str = ACCOUNT):
+    return (method, args, {}, CallInfo(session=session, of=of, name=str(name)))
+
+
+def lost(session: int):
+    return (LOST, CallInfo(session=session))
+
+
+def look(worker: WorkerProcess, name: object, method: str = "look", of: str = ACCOUNT):
+    _, [(_, outcome)], _ = worker.ask(frames.read([(0, call(name, method, of=of))]))
+    return outcome
+
+
+def objects_in(changes) -> set[str]:
+    return {key[1:].decode() for it in changes.values() for key in it if key[:1] == b"o"}
+
+
+def continued(worker: WorkerProcess, *classes: str, **options) -> WorkerProcess:
+    """Start a worker from the last checkpoint of another one."""
+    other = WorkerProcess(*classes or [ACCOUNT], **options)
+    assert other.ask(frames.restore(worker.store.tables)) == ("restored", None)
+    other.index, other.number = worker.index, worker.number
+    return other
+
+
+@pytest.fixture
+def accounts():
+    """A worker with 1,200 objects in its store, and none in memory."""
+    with WorkerProcess(ACCOUNT) as first:
+        first.apply(*(call(name, "tag", name) for name in range(1200)))
+        assert first.checkpoint()
+        assert first.is_checkpoint_due
+        with continued(first, cached_objects=3) as worker:
+            yield worker
+
+
+def random_step(chance: random.Random, last_number: int):
+    name, session = chance.randrange(12), chance.randrange(1, 40)
+    which = chance.choice(["lock", "permits"])
+    tags = [f"tag {chance.randrange(200)}" for _ in range(chance.randrange(30))]
+    parked = CallInfo(session=session, sequence=max(1, last_number - chance.randrange(20)))
+    return chance.choice(
+        [
+            call(name, "tag", *tags),
+            call(name, "untag", chance.randrange(20)),
+            call(name, "swap"),
+            call(name, "later", chance.randrange(30) / 1000),
+            call(name, "cancel", chance.randrange(8)),
+            call(name, "watch", session=session),
+            call(name, "acquire", which, session=session),
+            call(name, "release", which),
+            call(name, "draw", of=HOOKED),
+            call(name, chance.choice(["delete object", "__concoordinit__", "swap", "swap"])),
+            lost(session),
+            (CANCEL, parked),
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None:
+    """One worker reads a lot, one has a store that lags, and one is replaced now and then."""
+    chance = random.Random(seed)
+    with contextlib.ExitStack() as stack:
+        workers = [
+            stack.enter_context(WorkerProcess(ACCOUNT, HOOKED, cached_objects=size))
+            for size in (1000, 0, 3, 2)
+        ]
+        roomy, _, reader, _ = workers
+        lagging, unstored = workers[1], []
+        for entry in range(200):
+            steps = [random_step(chance, roomy.number) for _ in range(chance.randrange(1, 6))]
+            results = [repr((it.apply(*steps, clock_ms=entry), it.wake_at)) for it in workers]
+            assert len(set(results)) == 1, f"entry {entry}: {steps}"
+            look(reader, chance.randrange(12))
+            if chance.random() < 0.1:
+                changes = [it.checkpoint(is_stored=it is not lagging) for it in workers]
+                unstored.append((lagging.number, changes[1]))
+                versions = [
+                    {
+                        (of, key): it and it[0]
+                        for of, table in each.items()
+                        for key, it in table.items()
+                    }
+                    for each in changes
+                ]
+                assert all(each == versions[0] for each in versions)
+                if chance.random() < 0.15:
+                    new = continued(workers[3], ACCOUNT, HOOKED, cached_objects=2)
+                    workers[3] = stack.enter_context(new)
+            elif unstored and chance.random() < 0.07:
+                number, changes = unstored.pop(0)
+                lagging.store.write(changes)
+                lagging.send(frames.stored(number))
+        seen = [[look(it, name) for name in range(12)] for it in workers]
+        assert all(each == seen[0] for each in seen)
+        texts = {text.split()[0] for _, _, notes in seen[0] for text, _, _ in notes}
+        assert texts == {"timer", "lost"}
+        assert len(reader.store.read) > len(roomy.store.read)
+
+
+def test_checkpoint_writes_only_the_objects_that_were_called(accounts: WorkerProcess) -> None:
+    accounts.apply(call(5, "tag", "x"), call("new", "swap"), call(7, "delete object"))
+    assert look(accounts, 9)[0] == [9]
+    assert look(accounts, "absent")[0] == []
+    changes = accounts.checkpoint()
+    assert objects_in(changes) == {"5", "new", "7"}
+    assert changes[ACCOUNT][b"o7"] is None
+    assert accounts.checkpoint() == {}
+
+
+def test_idle_objects_leave_memory_and_used_ones_stay(accounts: WorkerProcess) -> None:
+    for name in (1, 2, 3, 1, 4, 1, 5, 2):
+        look(accounts, name)
+    assert accounts.store.read == [b"o1", b"o2", b"o3", b"o4", b"o5", b"o2"]
+
+
+def test_end_of_a_session_loads_only_the_objects_that_it_concerns(accounts: WorkerProcess) -> None:
+    accounts.apply(call(1, "watch", session=7), call(2, "watch", session=8))
+    steps = [call(3, "acquire", "lock", session=session) for session in (7, 8)]
+    assert accounts.apply(*steps) == [True, Parked()]
+    parked = accounts.number
+    accounts.checkpoint()
+    with continued(accounts) as worker:
+        assert worker.apply(lost(7)) == [Woken(8, parked, True), None]
+        assert sorted(worker.store.read) == [b"o1", b"o3"]
+        assert (look(worker, 1, "texts"), look(worker, 2, "texts")) == (["lost 7"], [])
+
+
+def test_call_for_a_lost_session_can_be_cancelled_and_ends_with_its_object() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        assert worker.apply(*(call(name, "watch", session=7) for name in "abc")) == [1, 1, 1]
+        assert worker.apply(call("a", "cancel", 1), call("a", "cancel", 1)) == [True, False]
+        worker.apply(call("b", "__concoordinit__"), lost(7), lost(7))
+        assert [look(worker, name, "texts") for name in "abc"] == [[], [], ["lost 7"]]
+        assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
+
+
+def test_call_when_lost_is_refused_in_version_1() -> None:
+    with WorkerProcess(ACCOUNT, version=1) as worker:
+        assert "2.1 or later" in str(worker.call("watch").error)
+
+
+def test_lost_hook_reaches_each_object_once_in_bounded_steps() -> None:
+    with WorkerProcess(HOOKED) as worker:
+        worker.apply(*(call(f"{name:04}", "draw", of=HOOKED) for name in range(1200)))
+        worker.checkpoint()
+        worker.apply(lost(7))
+        assert len(objects_in(worker.checkpoint())) == 500
+        # An object that is called has heard of all sessions before, but a new one of none.
+        worker.apply(lost(8))
+        steps = [call(name, "draw", of=HOOKED) for name in ("1199", "0000", "new")]
+        assert [sessions for _, sessions in worker.apply(*steps)] == [[7, 8], [7, 8], []]
+        while worker.wake_at is not None:
+            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        seen = {tuple(look(worker, f"{name:04}", of=HOOKED)) for name in range(0, 1200, 7)}
+        assert seen == {(7, 8)}
+
+
+def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerProcess) -> None:
+    accounts.apply(*(call(name, "later", 1) for name in range(1200)))
+    accounts.checkpoint()
+    with continued(accounts) as worker:
+        worker.apply((WAKE,))
+        assert (worker.wake_at, worker.store.read) == (1000, [])
+        assert worker.apply(call(999, "texts"), clock_ms=1000) == [["timer"]]
+        assert len(objects_in(worker.checkpoint())) == 501
+        while worker.wake_at is not None:
+            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        assert all(look(worker, name, "texts") == ["timer"] for name in range(0, 1200, 7))
+
+
+@pytest.mark.parametrize("how", ["dump", "load"])
+def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("good", "tag", 1), call("bad", "spoil", how), call("bad", "later", 5))
+        assert "'bad' of stored.Account can't be pickled" in str(worker.checkpoint().error)
+        worker.apply(call("bad", "keep", 1))
+        assert worker.wake_at == 5000
+        assert objects_in(worker.checkpoint()) == {"", "good", "bad"}
+
+
+def test_record_that_cannot_be_loaded_stops_the_replica(accounts: WorkerProcess) -> None:
+    accounts.store.write({ACCOUNT: {b"o5": (1, b"nonsense")}})
+    accounts.send(frames.apply(9, 0, [(9000, call(5, "swap"))]))
+    accounts.exit_code = 1
+    assert accounts.socket.recv(1) == b"", "the call gets no answer"
+    assert "'5' of stored.Account can't be loaded" in accounts.store.failure
+
+
+def test_calls_continue_while_a_large_object_is_written() -> None:
+    with WorkerProcess("tencounter.TenCounter") as worker:
+        worker.call("keep", "large", os.urandom(3 << 20))
+        worker.checkpoint()
+        worker.call("increment")
+        from_, to = os.pipe()
+        # Nobody reads the changes yet.
+        socket.send_fds(worker.socket, [frames.save_changes(90)], [to])
+        os.close(to)
+        assert worker.answer() == ("normalized", 90, None)
+        assert worker.call("increment") == 20
+        with open(from_, "rb") as pipe:
+            worker.store.write(frames.Reader(pipe.read()).changes())
+        assert worker.answer_without_state()[:2] == ("snapshot", 90)
+        with continued(worker, "tencounter.TenCounter") as other:
+            assert other.call("getvalue") == 10
+
+
+def test_large_object_that_gains_a_set_is_loaded_again_by_the_next_checkpoint() -> None:
+    name = "tencounter.TenCounter"
+    with WorkerProcess(name) as worker:
+        worker.call("keep", "large", os.urandom(2 << 20))
+        worker.checkpoint()
+        worker.apply(("keep", ("set", {1, 2})), call("other", "increment", of=name))
+        assert worker.checkpoint() is None
+        assert objects_in(worker.checkpoint()) == {"", "other"}
+
+
+def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None:
+    with WorkerProcess(ACCOUNT, version=1) as old:
+        timers = old.apply(call("a", "later", 1), call("b", "later", 2), call("b", "later", 3))
+        steps = [call("c", "acquire", "lock", session=session) for session in (7, 8)]
+        assert (timers, old.apply(*steps)) == ([1, 2, 3], [True, Parked()])
+        parked, old.version = old.number, 2
+        old.checkpoint()
+        with continued(old) as worker:
+            assert worker.apply(call("b", "cancel", 2), call("a", "later", 9)) == [True, 5]
+            assert worker.apply(lost(7), clock_ms=3000) == [Woken(8, parked, True), None]
+            assert [look(worker, name, "texts") for name in "ab"] == [["timer"], ["timer"]]
+
+
+def test_migration_of_a_page_replaces_and_removes_objects(accounts: WorkerProcess) -> None:
+    accounts.apply(call(1, "later", 1), call(2, "later", 2))
+    with WorkerProcess(ACCOUNT) as new:
+        assert not isinstance(new.migrate_from(accounts, "123"), Raised)
+        accounts.apply(call(1, "cancel", 1), call(2, "delete object"), call(3, "later", 3))
+        assert not isinstance(new.migrate_from(accounts, "123"), Raised)
+        old, migrated = accounts.store.tables[ACCOUNT], new.store.tables[ACCOUNT]
+        wanted = {b"o1", b"o3", b"h", *(key for key in old if key[:1] == b"d")}
+        assert {key: it[0] for key, it in migrated.items()} == {key: old[key][0] for key in wanted}
