@@ -383,6 +383,9 @@ def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -
     assert site.processes[3].wait(60) == 1
     assert "joined" not in site.log(3)
     site.start(4, "-b", site.address(2))
+    # The witness knows no class, but must name the leader to a client of any.
+    with concoord.connect(site.address(2), cls="ledger.Ledger") as ledger:
+        assert ledger.add("x") == 1
 
 
 def other_pythons() -> dict[int, str]:

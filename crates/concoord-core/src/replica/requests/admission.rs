@@ -33,8 +33,9 @@ impl Requests {
             ));
         };
         let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
-        // A session may use other classes, too. So it continues if the first one was removed.
-        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed)
+        // A session may use other classes, too. So it continues if the first one was removed. A
+        // witness knows no classes, and only names the leader.
+        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed && !facts.is_witness())
             && let Err(refusal) = interface_for_client(wanted, facts.machine)
         {
             // A replica that is cut off may have missed the upgrade that added the class.
