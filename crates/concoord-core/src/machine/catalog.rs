@@ -108,7 +108,8 @@ impl Catalog {
     }
 
     /// Whether requests that were routed and authorized under `old` are still right. They are not if
-    /// a name has gone, or a read-only method has gone or writes.
+    /// the default class has changed, a former name has gone, or a read-only method writes, has gone
+    /// or has another class name: the worker may still have a read of it.
     pub(crate) fn keeps_requests_of(&self, old: &Self) -> bool {
         // Clients learn the default class in the welcome.
         self.default_class == old.default_class
@@ -205,8 +206,13 @@ impl Catalog {
         if code.is_empty() && !self.code.interfaces.is_empty() {
             return Err(UpgradeError::InvalidRequest);
         }
-        self.check_names_in(&next, is_built_in)?;
-        next.kept = self.interfaces().kept_in(&next.interfaces());
+        self.check_names_in(&next, &is_built_in)?;
+        let mut kept = self.interfaces().kept_in(&next.interfaces());
+        // This release may have built-in classes that the cluster version lacks.
+        kept.retain(|_, class| {
+            is_built_in(class) || next.own_classes().any(|it| it.name() == class)
+        });
+        next.kept = kept;
         if next.own_classes().any(|class| class.name() == next.removed_default) {
             next.default_class = std::mem::take(&mut next.removed_default);
         }

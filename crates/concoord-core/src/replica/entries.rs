@@ -80,7 +80,7 @@ impl Replica {
         let is_checkpoint = effects.is_checkpoint;
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
             self.snapshots.code_changed(index, &mut self.base.capturing(&mut self.actions));
-            self.disconnect_if_read_only_changed(&old);
+            self.disconnect_if_requests_are_outdated(&old);
         }
         if is_checkpoint {
             self.snapshots.checkpoint((index, term), &mut self.base.capturing(&mut self.actions));
@@ -180,13 +180,13 @@ impl Replica {
         }
         snapshots.installed(snapshot, &mut base.capturing(actions));
         self.upgrades.snapshot_installed(base.facts(), actions);
-        self.disconnect_if_read_only_changed(&old);
+        self.disconnect_if_requests_are_outdated(&old);
         Ok(())
     }
 
-    /// Closes all client connections if a read-only method now writes, or if it or its class has
-    /// gone. The clients then resend their calls, which are authorized and routed anew.
-    fn disconnect_if_read_only_changed(&mut self, old: &Catalog) {
+    /// Closes all client connections unless the classes [keep](Catalog::keeps_requests_of) their
+    /// requests. The clients then resend their calls, which are authorized and routed anew.
+    fn disconnect_if_requests_are_outdated(&mut self, old: &Catalog) {
         if !self.base.machine.catalog().keeps_requests_of(old) {
             self.requests.disconnect_all(&mut self.actions);
         }

@@ -21,7 +21,7 @@ pub struct Interfaces {
     pub own: Vec<Interface>,
     /// The present name for each former name.
     pub renamed: BTreeMap<String, String>,
-    /// Short names that a later class has, too, each with the class that it meant before.
+    /// For each short name that several classes share, the class that had it first.
     pub kept: BTreeMap<String, String>,
 }
 
@@ -115,14 +115,15 @@ impl Interfaces {
     }
 
     /// Returns what [`Interfaces::kept`] must be after a change to `next`, so that each short name
-    /// means the same class for as long as that exists.
+    /// means the same class for as long as that has the name.
     #[must_use]
     pub fn kept_in(&self, next: &Self) -> BTreeMap<String, String> {
         let names = self.all().map(|it| &it.class).chain(self.renamed.keys());
         let kept = names.map(|name| short(name)).filter_map(|name| {
             let class = &next.get(&self.find(name, Prefer::First).ok()?.class)?.class;
             let is_taken = next.find(name, Prefer::First).is_ok_and(|it| it.class != *class);
-            is_taken.then(|| (name.into(), class.clone()))
+            let mut names = std::iter::once(class.as_str()).chain(next.former_names(class));
+            (is_taken && names.any(|it| short(it) == name)).then(|| (name.into(), class.clone()))
         });
         kept.collect()
     }
@@ -212,6 +213,9 @@ mod tests {
         {
             assert_eq!(after.find(name, Prefer::First).unwrap().class, class);
         }
+        let given_up =
+            Interfaces { renamed: BTreeMap::new(), kept: BTreeMap::new(), ..after.clone() };
+        assert!(!after.kept_in(&given_up).contains_key("Room"));
         let unchanged = Interfaces { kept: BTreeMap::new(), ..after.clone() };
         assert_eq!(after.kept_in(&unchanged), after.kept);
         assert_eq!(Interfaces::from_value(&after.clone().into_value()), Some(after));
