@@ -362,7 +362,7 @@ impl Machine {
         match Operation::of(&call.method) {
             Some(operation) => operation.is_read_only(),
             None => self
-                .interface_of(&call.object.class)
+                .interface_for_client(&call.object.class)
                 .is_some_and(|it| it.is_read_only(&call.method)),
         }
     }
