@@ -285,7 +285,8 @@ fn to_text(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) ->
     } else {
         format!("DIVERGED  {}", list(&divergences))
     };
-    let class = answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &*s.class));
+    // Without the list, a cluster that has no default class may still have others.
+    let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
     let mut text = format!(
         "{}  {}\n{summary}\n\n{}",
         escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
@@ -297,6 +298,12 @@ fn to_text(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) ->
         text += &format!("\n\n{}", dns.join("\n"));
     }
     text
+}
+
+/// Returns the default class. A witness may have the name that it was started with, so it counts last.
+fn default_class<'a>(answers: &'a [Answered<'_>]) -> Option<&'a str> {
+    let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
+    statuses.min_by_key(|status| status.replica.witness).map(|status| &*status.class)
 }
 
 /// Returns a line for each member that reports about its publishers of DNS records.
@@ -332,7 +339,7 @@ pub(crate) fn to_json(view: &View, classes: Option<&[String]>, answers: &[Answer
     let members: Vec<Json> = answers.iter().map(|answer| member_to_json(answer, leader)).collect();
     let divergences = find_divergences(view, answers);
     json!({
-        "object": answers.iter().find_map(|(_, _, answer)| answer.as_ref().ok().map(|s| &s.class)),
+        "object": default_class(answers),
         "classes": classes,
         "cluster": view.cluster.to_string(),
         "view": view.number,
