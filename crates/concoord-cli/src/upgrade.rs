@@ -29,7 +29,7 @@ use super::output::{note, say_result};
 use super::parse::{addresses, package_rule, seconds};
 use super::python;
 
-/// How long the cluster may take to answer, besides the time of the migration.
+/// How long the cluster may take to answer, except to the upgrade itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -131,8 +131,9 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
             if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
                 note(warning);
             }
+            let when = if is_version_1 { "while" } else { "briefly after" };
             note(format!(
-                "This will {steps}. Calls wait while the replicas migrate their objects."
+                "This will {steps}. Calls wait {when} the replicas migrate their objects."
             ));
             let started = Instant::now();
             for request in &requests {

@@ -144,6 +144,9 @@ pub enum UpgradeError {
          first give that one up with --remove {name}"
     )]
     FormerName { name: String, class: String },
-    #[error("another upgrade has just changed the code: repeat the command")]
+    #[error(
+        "another upgrade has just changed the code: make sure that your files contain that change, \
+         then repeat the command"
+    )]
     Overtaken,
 }

@@ -84,6 +84,12 @@ impl Plan {
             note(format!("There is no class {name} to remove."));
             return Ok(());
         }
+        if let (Some(class), true) = (cluster.names.renamed.get(name), deletes) {
+            return Err(refused(format!(
+                "{name} is a former name, and has no objects of its own: omit --delete-objects, or \
+                 remove {class}"
+            )));
+        }
         if let (count @ 1.., false) = (cluster.objects(name), deletes) {
             return Err(refused(UpgradeError::HasObjects(name.into(), count)));
         }
