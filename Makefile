@@ -14,6 +14,7 @@ help:
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
+	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
 	@echo 'make compare-durable            the same, with all data on disk'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
@@ -61,7 +62,8 @@ torture:
 	@scripts/torture --durable
 
 bench-state:
-	@scripts/test wheel
+	@scripts/venv tests.txt
+	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_state.py $(STATES)
 
 bench:

@@ -25,6 +25,14 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 REPLICAS = 3
 COUNTER = "concoord.object.counter.Counter"
+HOSTED = "hosted.Counter"
+HOSTED_SOURCE = """
+class Counter:
+    value = 0
+
+    def increment(self):
+        self.value += 1
+"""
 TICKS = os.sysconf("SC_CLK_TCK")
 CLONE_NEWNET = 0x4000_0000  # <sched.h>
 
@@ -35,6 +43,7 @@ class Load(NamedTuple):
     name: str
     durable: bool
     words: tuple[str, ...]
+    object: str = COUNTER
 
 
 LOADS = (
@@ -45,6 +54,8 @@ LOADS = (
     Load("64 clients, reads", False, ("--clients", "64", "--read")),
     Load("1 client, durable", True, ("--clients", "1")),
     Load("64 clients, durable", True, ("--clients", "64")),
+    Load("1 client, hosted", False, ("--clients", "1"), HOSTED),
+    Load("64 clients, hosted", False, ("--clients", "64"), HOSTED),
 )
 
 
@@ -53,18 +64,21 @@ class Figures(NamedTuple):
 
     calls_per_second: float
     cpu_us_per_call: float
-    """The processor time of all replicas together."""
+    """The processor time of all replicas and their workers together."""
 
 
 def build(revision: str | None) -> Path:
-    """Build the program of a revision, or of this checkout. Return its path."""
-    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+    """Build the program of a revision, or of this checkout. Return its path.
+
+    Its Python package goes into the virtual environment that `python_of` finds.
+    """
+    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
     programs = target / "revisions"
     tree, program = ROOT, programs / "now"
     if revision is not None:
         commit = run("git", "-C", str(ROOT), "rev-parse", "--verify", f"{revision}^{{commit}}")
         tree, program = programs / f"{commit}.tree", programs / commit
-        if program.exists():
+        if program.exists() and python_of(program).exists():
             return program
         if not tree.exists():
             run("git", "-C", str(ROOT), "worktree", "prune")
@@ -80,7 +94,15 @@ def build(revision: str | None) -> Path:
         subprocess.run([cargo, *command], cwd=tree, check=True, env=environment)
     programs.mkdir(exist_ok=True)
     shutil.copy2(target / "release" / "concoord", program)
+    run(sys.executable, "-m", "venv", "--clear", str(python_of(program).parent.parent))
+    install = [str(python_of(program)), "-m", "pip", "install", "--quiet", str(tree)]
+    subprocess.run(install, check=True, env=environment)
     return program
+
+
+def python_of(program: Path) -> Path:
+    """Return the Python that has the package of a program's revision."""
+    return program.with_suffix(".venv") / "bin" / "python"
 
 
 def run(*command: str) -> str:
@@ -99,18 +121,33 @@ def measure(program: Path, load: Load, seconds: float) -> Figures:
     replicas: list[subprocess.Popen[str]] = []
     addresses: list[str] = []
     with tempfile.TemporaryDirectory(prefix="data-", dir=program.parent) as folder:
+        Path(folder, "hosted.py").write_text(HOSTED_SOURCE)
         try:
             for number in range(REPLICAS):
-                command = [str(program), "replica", "-a", "127.0.0.1", "-o", COUNTER]
+                command = [str(program), "replica", "-a", "127.0.0.1", "-o", load.object]
+                command += ["--python", str(python_of(program))]
                 command += ["-b", addresses[0]] if addresses else []
                 command += ["--data-dir", f"{folder}/{number}"] if load.durable else []
                 replica = subprocess.Popen(
-                    command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+                    command,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.DEVNULL,
+                    text=True,
+                    cwd=folder,
                 )
                 replicas.append(replica)
                 assert replica.stdout is not None
                 addresses.append(replica.stdout.readline().split()[0].removeprefix("REPLICA-"))
-            words = (*load.words, "--seconds", str(seconds), "--json", "-b", ",".join(addresses))
+            words = (
+                "-o",
+                load.object,
+                *load.words,
+                "--seconds",
+                str(seconds),
+                "--json",
+                "-b",
+                ",".join(addresses),
+            )
             before = cpu_seconds(replicas)
             result = json.loads(run(str(program), "bench", *words))
             used = cpu_seconds(replicas) - before
@@ -125,12 +162,14 @@ def measure(program: Path, load: Load, seconds: float) -> Figures:
 
 
 def cpu_seconds(replicas: list[subprocess.Popen[str]]) -> float:
-    """Return the processor time of the replicas, user and system."""
+    """Return the processor time of the replicas and their workers, user and system."""
     ticks = 0
-    for replica in replicas:
+    lists = [it for each in replicas for it in Path(f"/proc/{each.pid}/task").glob("*/children")]
+    workers = [pid for path in lists for pid in path.read_text().split()]
+    for pid in [*(replica.pid for replica in replicas), *workers]:
         # The second field is the name of the program, in parentheses. It may contain spaces, so
         # count the fields after it.
-        fields = Path(f"/proc/{replica.pid}/stat").read_text().rpartition(")")[2].split()
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ticks += int(fields[11]) + int(fields[12])
     return ticks / TICKS
 
