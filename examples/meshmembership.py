@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import concoord
 from concoord import readonly, wake
 from concoord.exception import BlockingReturn
 
@@ -15,16 +16,26 @@ class Group:
         self.epoch = 0
         self.members: list[Any] = []
         self.votes: dict[Any, set[int]] = {}
-        self.waiting: list[Any] = []
+        self.waiting: dict[Any, int | None] = {}
+        """The parked calls of `wait`, each with its number from `call_when_lost`."""
 
     def start_epoch(self, members: list[Any]) -> None:
         """Start an epoch with these members. Wake the callers of `wait` if there are `minsize`."""
         self.members, self.votes = members, {}
         self.epoch += 1
         if len(members) >= self.minsize:
-            for command in self.waiting:
-                wake(command)
-            self.waiting = []
+            self.wake_all(True)
+
+    def wake_all(self, result: object) -> None:
+        """End all calls of `wait`."""
+        for command in list(self.waiting):
+            self.forget(command)
+            wake(command, result)
+
+    def forget(self, command: Any) -> None:
+        """Forget a call of `wait`, if it is one of this group."""
+        if (number := self.waiting.pop(command, None)) is not None:
+            concoord.cancel_later(number)
 
 
 class MeshMembership:
@@ -40,8 +51,7 @@ class MeshMembership:
 
     def remove_group(self, gname: object) -> None:
         """Remove a group; raise KeyError if it does not exist."""
-        for command in self.groups.pop(gname).waiting:
-            wake(command, KeyError(gname))
+        self.groups.pop(gname).wake_all(KeyError(gname))
 
     def approve_join(self, gname: object, node: object, epochno: int) -> tuple[bool, int]:
         """Add a member if `epochno` is the current epoch.
@@ -77,19 +87,20 @@ class MeshMembership:
         """
         group = self.groups[gname]
         if len(group.members) < group.minsize:
-            group.waiting.append(_concoord_command)
+            group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)
             raise BlockingReturn(True)
         return True
 
     def __concoord_cancelled__(self, command: Any) -> None:
         """Forget a call of `wait` whose client stopped waiting. The worker calls this method."""
         for group in self.groups.values():
-            group.waiting = [each for each in group.waiting if each != command]
+            group.forget(command)
 
-    def __concoord_lost__(self, session: int) -> None:
-        """Forget the calls of a session that ended. The worker calls this method."""
+    def __concoord_migrate__(self) -> None:
+        """Convert the lists of calls that release 2.0 has stored. An upgrade calls this method."""
         for group in self.groups.values():
-            group.waiting = [each for each in group.waiting if each.client.session != session]
+            if isinstance(group.waiting, list):
+                group.waiting = {each: _forget_when_lost(each) for each in group.waiting}
 
     @readonly
     def check_member(self, gname: object, node: object) -> bool:
@@ -111,3 +122,12 @@ class MeshMembership:
         """Return `minsize`, the epoch and the members."""
         group = self.groups[gname]
         return group.minsize, group.epoch, group.members
+
+
+def _forget_when_lost(command: Any) -> int | None:
+    """Treat a call as cancelled when its session ends. Return a number for `cancel_later`."""
+    try:
+        return concoord.call_when_lost(command.client.session, "__concoord_cancelled__", command)
+    except (AttributeError, RuntimeError):
+        # The cluster has the version of release 2.0. It forgets the call when the group wakes it.
+        return None

@@ -8,6 +8,7 @@ import dataclasses
 import itertools
 
 import concoord
+from concoord import call_when_lost
 from concoord.exception import BlockingReturn
 
 HOLD_SECONDS = 600
@@ -37,6 +38,7 @@ class Waiter:
     customer: str
     count: int
     timer: int
+    lost_call: int
 
 
 class BoxOffice:
@@ -61,8 +63,9 @@ class BoxOffice:
             return self._hold(customer, count)
         if wait <= 0 or count > self._unsold():
             raise SoldOutError("too few seats are free")
+        lost_call = self._watch(_concoord_command.client.session)
         timer = concoord.call_later(wait, "_give_up", _concoord_command)
-        self.waiters[_concoord_command] = Waiter(customer, count, timer)
+        self.waiters[_concoord_command] = Waiter(customer, count, timer, lost_call)
         raise BlockingReturn
 
     def buy(self, customer):
@@ -92,7 +95,16 @@ class BoxOffice:
         self._remove_waiter(command)
         self._serve_waiters()
 
-    def __concoord_lost__(self, session):
+    def __concoord_migrate__(self):
+        """Complete the waiters of an earlier version of this class."""
+        for command, waiter in self.waiters.items():
+            if not hasattr(waiter, "lost_call"):
+                waiter.lost_call = self._watch(command.client.session)
+
+    def _watch(self, session):
+        return call_when_lost(session, "_lost", session)
+
+    def _lost(self, session):
         """Forget the calls of a web server that has died."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove_waiter(command)
@@ -132,4 +144,6 @@ class BoxOffice:
         self._serve_waiters()
 
     def _remove_waiter(self, command):
-        concoord.cancel_later(self.waiters.pop(command).timer)
+        waiter = self.waiters.pop(command)
+        concoord.cancel_later(waiter.timer)
+        concoord.cancel_later(waiter.lost_call)

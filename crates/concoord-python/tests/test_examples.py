@@ -5,13 +5,11 @@ from __future__ import annotations
 import importlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 import concoord
-from concoord.exception import BlockingReturn
 from concoord.object.jobmanager import Job
 from concoord.proxy.meshmembership import MeshMembership
 from concoord.testing import Cluster
@@ -141,19 +139,3 @@ def test_wait_returns_when_a_group_is_complete_and_failed_nodes_are_removed(
         mesh.remove_group("web")
         with pytest.raises(KeyError):
             waiting.result(20)
-
-
-def test_group_forgets_abandoned_calls_of_wait() -> None:
-    mesh = importlib.import_module("concoord.object.meshmembership").MeshMembership()
-    mesh.add_group("web", 1)
-    calls = [
-        SimpleNamespace(client=SimpleNamespace(session=session), clientcommandnumber=number)
-        for number, session in enumerate((1, 2, 2))
-    ]
-    for call in calls:
-        with pytest.raises(BlockingReturn):
-            mesh.wait("web", call)
-    mesh.__concoord_cancelled__(calls[1])
-    assert mesh.groups["web"].waiting == [calls[0], calls[2]]
-    mesh.__concoord_lost__(2)
-    assert mesh.groups["web"].waiting == [calls[0]]

@@ -147,6 +147,25 @@ def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored
     check_continuation(stored, gateway)
 
 
+def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(stored):
+    stored.use_stored_python()
+    stored.restore()
+    stored.until(lambda: stored.status()["version"] > 1)
+    shutil.copy(HERE / "depot.py", stored.folder)
+    stored.run("upgrade", "Schedule", "-b", stored.boot)
+
+    def describe(cls: type) -> set[str]:
+        with contextlib.closing(concoord.Session(stored.boot)) as session:
+            limit = {"rate": 1} if cls is RateLimiter else {}
+            return {cls(session=session, name=it, **limit).text().split(", ", 1)[1] for it in NAMES}
+
+    assert describe(Schedule) == {"attempt 2 is running, 1 waiting"}
+    assert describe(RateLimiter) == {"1 waiting"}
+    stored.restart("--session-timeout", "2")
+    stored.until(lambda: describe(Schedule) == {"not running, 0 waiting"})
+    assert describe(RateLimiter) == {"0 waiting"}
+
+
 def test_backup_gains_a_class(stored):
     shutil.copy(HERE / "depot.py", stored.folder)
     (stored.folder / "bell.py").write_text("class Bell:\n    def ring(self):\n        return 1\n")

@@ -27,6 +27,14 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
 
+REPLACED_BY = "replaced_by"
+"""An attribute of a `LOST_HOOK` that is meant only for version 1, which lacks `call_when_lost`.
+
+It names a method that calls `call_when_lost` for all sessions that concern the object. The worker
+calls that when the version is raised, and omits the hook for sessions that end later. Ready-made
+classes need this, since clusters of either version store their source.
+"""
+
 
 class HostedClass:
     """A class whose objects the worker hosts."""
@@ -42,6 +50,7 @@ class HostedClass:
         self.read_only = {method.name for method in self.interface.methods if method.read_only}
         self.checked = self.read_only if CHECK_READONLY in os.environ else set()
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
+        self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
 
     def create(self) -> Any:
@@ -116,6 +125,11 @@ class Classes(dict[str, HostedClass]):
         hosted.serializer.check(name, instance)
         self[name] = hosted
         return instance
+
+
+def lost_hook_replacement(cls: type) -> str | None:
+    """Return the method that `REPLACED_BY` names, if any."""
+    return getattr(getattr(cls, LOST_HOOK, None), REPLACED_BY, None)
 
 
 def _with_command(method: Any) -> Any:

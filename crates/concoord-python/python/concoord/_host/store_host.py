@@ -72,6 +72,9 @@ class StoreHost(Host):
         self._objects.replace(key, instance)
         if waits.has_sessions():
             self._with_sessions.add(key)
+        if method := self._classes[key[0]].lost_hook_replacement:
+            self._call_internally(key, method)
+            self._leave()
 
     def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
         """Begin a log entry, or a further part of it. Timers fire with the first part only."""
@@ -146,9 +149,11 @@ class StoreHost(Host):
                         self._draws.step = ("timer", key, call.number)
                         self._fire(key, call)
         for class_name in self._hooked:
-            header = self._objects.header(class_name)
-            header.ended += 1
-            header.pending.append(session)
+            # A replaced hook still finishes what was pending at an upgrade.
+            if not self._classes[class_name].lost_hook_replacement:
+                header = self._objects.header(class_name)
+                header.ended += 1
+                header.pending.append(session)
         self.wake()
 
     def wake(self) -> None:

@@ -15,6 +15,9 @@ The object has one due time, and at most one client holds it:
 4. If the holder calls `release` or its session ends, the next waiter gets the same due time.
 
 Due times are wall clock times, in milliseconds since 1970. `timeout` and `delay` are seconds.
+
+Clusters store this file and pickles of its classes. So it also runs in workers of release 2.0, and
+keeps the attributes, fields and timer methods of that release.
 """
 
 from __future__ import annotations
@@ -79,6 +82,8 @@ class Schedule:
         self.early_cancellations: dict[int, int] = {}
         """The session of each unknown request id that was cancelled, until that session ends."""
         self.timer: int | None = None
+        self.lost_calls: dict[int, int] = {}
+        """The number from `call_when_lost` for each session that the state refers to."""
 
     def now(self) -> int:
         """Return the wall clock time.
@@ -115,6 +120,7 @@ class Schedule:
         if timeout is not None:
             check_seconds("timeout", timeout)
         if self.early_cancellations.pop(request_id, None) is not None:
+            self._watch_sessions()
             return None
         request = Request(_concoord_command.client.session, request_id)
         if not self.waiters and self._remaining_ms() == 0:
@@ -159,6 +165,7 @@ class Schedule:
         else:
             # The call of `take` may arrive after this cancellation.
             self.early_cancellations[request_id] = _concoord_command.client.session
+            self._watch_sessions()
 
     @concoord.readonly
     def status(self) -> dict[str, Any]:
@@ -179,12 +186,33 @@ class Schedule:
         state = f"attempt {self.attempts} is running" if self.holder else "not running"
         return f"due {due:%Y-%m-%d %H:%M:%S} UTC, {state}, {len(self.waiters)} waiting"
 
+    def __concoord_migrate__(self) -> None:
+        """Watch the sessions that release 2.0 has stored."""
+        self.lost_calls = getattr(self, "lost_calls", {})
+        self._watch_sessions()
+
     def __concoord_cancelled__(self, command: Command) -> None:
         """Forget a waiter that has stopped waiting."""
         self._remove(command)
         self._dispatch()
 
     def __concoord_lost__(self, session: int) -> None:
+        """Take the place of `call_when_lost` in cluster version 1."""
+        self._lost(session)
+
+    __concoord_lost__.replaced_by = "_watch_sessions"  # type: ignore[attr-defined]
+
+    def _watch_sessions(self) -> None:
+        """Let the end of a session call `_lost` if the state refers to it, and only then."""
+        requests = [*self.waiters.values(), *([self.holder] if self.holder else [])]
+        sessions = {each.session for each in requests}.union(self.early_cancellations.values())
+        for session in self.lost_calls.keys() - sessions:
+            concoord.cancel_later(self.lost_calls.pop(session))
+        for session in sorted(sessions - self.lost_calls.keys()):
+            if (number := _call_when_lost(session)) is not None:
+                self.lost_calls[session] = number
+
+    def _lost(self, session: int) -> None:
         """Forget the waiters of a session, and repeat its due time. This is no failure."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove(command)
@@ -197,6 +225,7 @@ class Schedule:
 
     def _dispatch(self) -> None:
         """Assign the due time to the first waiter if it has come. Otherwise set a timer."""
+        self._watch_sessions()
         if self.timer is not None:
             concoord.cancel_later(self.timer)
             self.timer = None
@@ -221,6 +250,7 @@ class Schedule:
     def _assign(self, request: Request) -> dict[str, Any]:
         self.holder, self.last_assigned_ms = request, self.due_ms
         self.attempts += 1
+        self._watch_sessions()
         # Tokens start from the time, so they also grow if the object is removed and created again.
         self.token = max(self.token + 1, _now_ms() * 1000)
         return {
@@ -245,6 +275,14 @@ class Schedule:
         if request.timer is not None:
             concoord.cancel_later(request.timer)
         return request
+
+
+def _call_when_lost(session: int) -> int | None:
+    """Let the end of a session call `_lost`. Return None in cluster version 1."""
+    try:
+        return concoord.call_when_lost(session, "_lost", session)
+    except (AttributeError, RuntimeError):
+        return None
 
 
 def _now_ms() -> int:
