@@ -144,6 +144,29 @@ def test_harmless_code_has_no_findings(methods, capsys):
     assert capsys.readouterr().out == "No problems found in shop.Shop.\n"
 
 
+def test_lost_hook_is_a_note_that_changes_neither_exit_code_nor_findings(capsys):
+    line = write_shop("def __concoord_lost__(self, session): pass")
+    for options, output in ([], "No problems found in shop.Shop.\n"), (["--json"], "[]\n"):
+        assert main([*options, "shop.Shop"]) == 0
+        printed = capsys.readouterr()
+        problem, remedy = printed.err.splitlines()
+        assert printed.out == output
+        assert problem.startswith(f"shop.py:{line}: note: ")
+        assert "every object of Shop is loaded and written whenever any client ends" in problem
+        assert "concoord.call_when_lost" in remedy
+
+
+def test_comment_silences_a_note(capsys):
+    write_shop("def __concoord_lost__(self, session): pass  # concoord: ignore")
+    assert (main(["shop.Shop"]), capsys.readouterr().err) == (0, "")
+
+
+def test_our_classes_have_no_notes(capsys, monkeypatch):
+    monkeypatch.syspath_prepend(EXAMPLES / "box_office")
+    names = [f"concoord.object.{it.lower()}.{it}" for it in ("Schedule", "RateLimiter")]
+    assert (main([*names, "box_office.BoxOffice"]), capsys.readouterr().err) == (0, "")
+
+
 def test_standard_library_raises_few_false_alarms():
     assert len(set(STANDARD_CLASSES)) == 30
     found = [(name, each.rule) for name in STANDARD_CLASSES for each in check(load_class(name))]

@@ -2,6 +2,8 @@
 
 The check reads the class and all definitions that it reaches, and applies the rules of
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
+
+A note is about code that is correct but slow. Notes go to standard error, and affect no exit code.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._host import waits
+from concoord._host.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.load import LoadError, load_class
 from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
 from concoord._tools.check_rules import EFFECTS, REMEDIES, assignments, faults
@@ -48,14 +51,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         # Imports and constructors may print.
         with contextlib.redirect_stdout(sys.stderr):
-            found = sorted({each for name in options.classes for each in check(load_class(name))})
+            classes = [load_class(name) for name in options.classes]
+            found = sorted({each for cls in classes for each in check(cls)})
     except LoadError as error:
         print(f"concoord check: {error}", file=sys.stderr)  # noqa: T201
         return 4
+    for note in sorted({each for cls in classes for each in _notes(cls)}):
+        print(_text(note), file=sys.stderr)  # noqa: T201
     if options.json:
         text = json.dumps([each._asdict() for each in found], indent=2)
     else:
-        text = "\n".join(f"{f.file}:{f.line}: {f.problem}\n    {f.remedy}" for f in found)
+        text = "\n".join(map(_text, found))
     print(text or f"No problems found in {', '.join(options.classes)}.")  # noqa: T201
     return 14 if found else 0
 
@@ -78,6 +84,20 @@ def check(cls: type) -> list[Finding]:
         with waits.separate():
             found += _try_snapshot(program, cls)
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
+
+
+def _notes(cls: type) -> Iterator[Finding]:
+    if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
+        program = Program(cls)
+        problem = (
+            f"note: because of {LOST_HOOK}, every object of {cls.__name__} is loaded and written "
+            "whenever any client ends"
+        )
+        yield from _report(program, _definition(program, LOST_HOOK), "lost", problem)
+
+
+def _text(finding: Finding) -> str:
+    return f"{finding.file}:{finding.line}: {finding.problem}\n    {finding.remedy}"
 
 
 def _try_snapshot(program: Program, cls: type) -> Iterator[Finding]:

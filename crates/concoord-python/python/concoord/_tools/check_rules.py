@@ -30,12 +30,13 @@ REMEDIES = {
     "network": "Use the network and proxies in the client, and pass the outcome as an argument.",
     "process": "Do the work in the method itself, or in the client.",
     "sleep": "Use concoord.call_later, or sleep in the client.",
-    "finalizer": "Clean up in an ordinary method, or in __concoord_lost__.",
+    "finalizer": "Clean up in an ordinary method, which concoord.call_when_lost can call.",
     "shared": "Create the value in __init__, and store it in an attribute of self.",
     "default": "Use None as the default, and create the value in the function.",
     "readonly": "Remove @readonly, or make the change in another method.",
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
+    "lost": "Use concoord.call_when_lost, which costs other objects nothing.",
 }
 EFFECTS = {"file", "network", "process", "sleep"}
 
