@@ -84,7 +84,9 @@ pub mod storage;
 /// The crate `concoord`, with the clients and their options and errors.
 pub use concoord as client;
 pub use concoord_core::error::RestoreError;
-pub use concoord_core::object::{BoundCall, Context, Object, Output, Reply, Restore, Step};
+pub use concoord_core::object::{
+    BoundCall, Context, ItemChange, Items, Object, Output, Reply, Restore, Step,
+};
 pub use concoord_protocol::call::{CallId, Caller, SessionId};
 pub use concoord_protocol::interface::{INIT, Interface, Method};
 pub use concoord_protocol::value::{Arguments, Exception, FromValue, Value};
