@@ -307,7 +307,7 @@ def test_exception_of_a_timer_does_not_affect_other_calls() -> None:
 def test_example_in_the_documentation_works(tmp_path: Path) -> None:
     text = (Path(__file__).parents[3] / "docs/internals/workers.md").read_text()
     (source,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    imports = "from concoord import call_later, wake\nfrom concoord.exception import *\n"
+    imports = "from concoord import *\nfrom concoord.exception import *\n"
     (tmp_path / "mailbox.py").write_text(imports + source)
     with WorkerProcess("mailbox.Mailbox", folder=tmp_path) as worker:
         takes = [by(session, "take") for session in (1, 2, 3, 4)]
