@@ -91,6 +91,7 @@ def test_classes_come_and_go_without_a_failed_call(site: Site, stage: str) -> No
         with counting(site, "extras.Tally"):
             site.write("dev", LEDGER.replace("class Ledger", "class Book"))
             upgrade(site, stage, "--rename", "ledger.Ledger=ledger.Book")
+            site.write("dev", EXTRAS.partition("class Note")[0], "extras.py")
             upgrade(site, stage, "--remove", "extras.Note", "--delete-objects")
     # `under_load` has compared the digests.
     hosted = [it for it in run(site, "classes")["classes"] if it["kind"] == "hosted"]

@@ -63,8 +63,8 @@ def test_state_that_cannot_be_saved_is_reported_and_delays_a_join(tmp_path: Path
         joiner._launch()
         until(lambda: metric() == "concoord_snapshot_failing 1")
         assert "the state can't be saved" in status()
-        until(lambda: leader.log.count("no snapshot of the object") >= 2)
-        assert leader.log.count("no snapshot of the object") < 8
+        until(lambda: leader.log.count("the state can't be saved") >= 2)
+        assert leader.log.count("the state can't be saved") < 8
 
         proxy.repair()
         joiner._await_serving()

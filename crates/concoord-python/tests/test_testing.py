@@ -120,7 +120,7 @@ def test_minority_cannot_serve_until_the_partition_heals(concoord_cluster: Clust
         counter.increment()
     assert concoord_cluster.leader is not isolated
     with Counter(isolated.address, timeout=0.5) as alone:
-        # The isolated replica has the value 0. On a busy host, the client may reach another in time.
+        # The isolated replica has the value 0. On a busy host, the client may reach another.
         with contextlib.suppress(exception.CallTimeoutError):
             assert alone.getvalue() == 1
         concoord_cluster.heal()
