@@ -26,6 +26,11 @@ pub enum FatalError {
     WorkerRestore(ExternalError),
     #[error("{0}; this replica stops")]
     Store(StoreError),
+    #[error(
+        "{0}; this replica stops. `concoord rebuild` sets the data folder aside: then start the \
+         replica with -b, or restore a backup if it was the only one"
+    )]
+    StoreDamaged(StoreError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]

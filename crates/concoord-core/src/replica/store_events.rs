@@ -28,13 +28,15 @@ impl Replica {
     pub(super) fn handle_store_failure(&mut self, error: StoreError) {
         let facts = self.base.facts();
         let has_others = facts.other_voters_with_objects().next().is_some();
-        if matches!(error, StoreError::Damaged(_)) && facts.phase.has_joined() && has_others {
+        if !matches!(error, StoreError::Damaged(_)) {
+            self.stop(Err(FatalError::Store(error)));
+        } else if facts.phase.has_joined() && has_others {
             if facts.phase == Phase::Joined {
                 self.actions.note(Level::ERROR, error.to_string());
             }
             self.discard_store(RejoinReason::StoreDamaged);
         } else {
-            self.stop(Err(FatalError::Store(error)));
+            self.stop(Err(FatalError::StoreDamaged(error)));
         }
     }
 
