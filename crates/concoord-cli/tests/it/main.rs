@@ -41,6 +41,7 @@ mod released_files;
 mod route53;
 mod shutdown;
 mod snapshot_transfers;
+mod store_faults;
 mod threads;
 mod tidy;
 mod tls_stream;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use concoord::proxy::Counter;
 use concoord::{Client, Error, Options, Status, status_of};
-use concoord_test::{SOON, until};
+use concoord_test::{SOON, fake_worker, until};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use tempfile::{NamedTempFile, TempDir};
 
@@ -36,6 +36,15 @@ pub(crate) fn write_fake_python(folder: &Path, commands: &str) -> String {
     let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
     assert!(Command::new("sh").args(["-c", write, &path, commands]).status().unwrap().success());
     path
+}
+
+/// A fake Python interpreter that hosts any class.
+pub(crate) fn fake_python(folder: &Path) -> String {
+    let worker: Vec<_> = fake_worker::command("fake_worker")
+        .iter()
+        .map(|word| format!("'{}'", word.to_str().unwrap()))
+        .collect();
+    write_fake_python(folder, &format!("exec {}", worker.join(" ")))
 }
 
 /// A loopback address that belongs to one test. No other test can take the port of a killed
@@ -203,10 +212,14 @@ impl Replica {
         self
     }
 
+    pub(crate) fn wait_for_end(&mut self) -> ExitStatus {
+        until("it ends", || self.child.try_wait().unwrap().is_some());
+        self.child.wait().unwrap()
+    }
+
     /// Waits until the process ends by itself. Returns its exit code.
     pub(crate) fn wait_for_exit(&mut self) -> i32 {
-        until("it ends", || self.child.try_wait().unwrap().is_some());
-        self.child.wait().unwrap().code().expect("it exits by itself")
+        self.wait_for_end().code().expect("it exits by itself")
     }
 
     /// The log of the replica so far.

@@ -1,14 +1,13 @@
 //! Replicas that are suspended, told to stop, or refused by a cluster.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use concoord::Error;
-use concoord_test::{SOON, fake_worker, until};
+use concoord_test::{SOON, until};
 use rustix::process::Signal;
 
 use crate::processes::{
-    Host, Load, Replica, bootstrap, check_agreement, client, leader, write_fake_python,
+    Host, Load, Replica, bootstrap, check_agreement, client, fake_python, leader,
 };
 
 /// The limit for a replica to stop after a signal. It takes less than a second; twice that, because
@@ -128,15 +127,6 @@ fn two_followers_can_stop_at_the_same_time() {
 #[test]
 fn leader_and_follower_can_stop_at_the_same_time() {
     stop_two_of_three([0, 1]);
-}
-
-/// A fake Python interpreter that hosts any class.
-fn fake_python(folder: &Path) -> String {
-    let worker: Vec<_> = fake_worker::command("fake_worker")
-        .iter()
-        .map(|word| format!("'{}'", word.to_str().unwrap()))
-        .collect();
-    write_fake_python(folder, &format!("exec {}", worker.join(" ")))
 }
 
 #[test]

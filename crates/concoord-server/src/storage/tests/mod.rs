@@ -1,4 +1,5 @@
 mod crashes;
+mod stores;
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
