@@ -118,7 +118,7 @@ fn rust_files_of_a_crate_have_different_names() {
     for file in &files {
         let parts: Vec<_> = file.split('/').collect();
         let (crate_name, name) = (parts[1], parts[parts.len() - 1]);
-        let may_repeat = ["lib.rs", "main.rs", "mod.rs"].contains(&name);
+        let may_repeat = ["lib.rs", "main.rs", "mod.rs", "version1.rs"].contains(&name);
         assert!(may_repeat || seen.insert((crate_name, name)), "rename {file}: the name is taken");
     }
 }

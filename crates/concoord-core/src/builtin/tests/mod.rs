@@ -1,6 +1,6 @@
 //! Tests of all built-in classes together, and the harness for tests of one class.
 
-mod checkpoints;
+mod changed_records;
 pub(super) mod harness;
 mod model;
 
