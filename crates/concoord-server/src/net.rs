@@ -1,5 +1,6 @@
 //! The connections of clients and of other replicas.
 
+mod backup_sender;
 pub(crate) mod clients;
 pub mod connection;
 pub mod dialer;
@@ -8,4 +9,5 @@ pub(crate) mod listener;
 pub mod own_address;
 pub(crate) mod peers;
 mod snapshot_bytes;
-pub(crate) mod snapshot_transfer;
+mod snapshot_receiver;
+mod snapshot_transfer;

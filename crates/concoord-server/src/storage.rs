@@ -165,8 +165,12 @@ impl Storage {
     /// snapshots that it replaces are then deleted.
     pub fn truncator(&self) -> impl Fn(u64) + Send + use<> {
         let log_writer = self.threads.as_ref().map(|threads| threads.log_writer.clone());
-        // If the thread has ended, it has sent the reason as an event.
-        move |index| drop(log_writer.as_ref().map(|to| to.send(ToLogWriter::Checkpointed(index))))
+        move |index| {
+            if let Some(log_writer) = &log_writer {
+                // If the thread has ended, it has sent the reason as an event.
+                drop(log_writer.send(ToLogWriter::Checkpointed(index)));
+            }
+        }
     }
 
     /// The path of the folder.

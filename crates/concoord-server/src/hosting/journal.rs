@@ -12,7 +12,7 @@
 //!    requests again.
 //!
 //! In version 1 the journal keeps a block of all objects instead, and gets a newer one when the
-//! requests become too many.
+//! requests become too many (`version1`).
 //!
 //! # Invariants
 //!
@@ -27,14 +27,16 @@
 //! - A call kills the replica, too: `crash_record` finds it across restarts.
 //! - Workers crash repeatedly while they save or restore a state: the snapshot or the restore fails.
 
+mod checkpoint_progress;
 mod crash_file;
 mod crash_record;
+mod progress;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod version1;
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -42,16 +44,17 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use concoord_core::replica::{Event, SavedChanges, WorkerAction};
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     ExportPage, FromWorker, SnapshotId, StepProgress, ToWorker, write_frame,
 };
 use concoord_protocol::version::Version;
-use concoord_store::NamedChanges;
 use tokio::sync::oneshot;
 
+pub(crate) use self::checkpoint_progress::CheckpointProgress;
 pub(crate) use self::crash_record::CrashRecord;
+use self::progress::{Awaited, Progress, UnexpectedAnswer};
 use self::requests::{Requests, state_id};
+use self::version1::BlockSchedule;
 
 /// Number of successive crashes while saving or restoring a state, after which this has failed.
 const CRASHES_MAX: u32 = 2;
@@ -82,15 +85,7 @@ pub(crate) struct Journal {
     reported: u64,
     /// Whether the core waits for [`Event::Restored`].
     is_restoring: bool,
-    /// The number of the last snapshot that the journal requested itself.
-    own_snapshot: u64,
-    /// Whether that snapshot is still in progress.
-    is_own_snapshot_pending: bool,
-    /// The state contains sets, so that only a checkpoint of all replicas can replace the journal.
-    has_sets: bool,
-    /// Factor for the limits of the journal. Doubled when a state could not be saved, so that
-    /// attempts become rarer.
-    limit_factor: usize,
+    blocks: BlockSchedule,
     /// Number of successive crashes while saving or restoring a state.
     crashes: u32,
     /// Whether a new worker would crash again. It is not started until the core has decided what to
@@ -114,52 +109,6 @@ enum StartingState {
     Store,
 }
 
-/// How far the checkpoints of a worker are, by their numbers.
-#[derive(Clone, Default)]
-pub(crate) struct CheckpointProgress {
-    pub(crate) requested: u64,
-    /// The last one whose result the core has.
-    reported: u64,
-    complete: u64,
-    pub(crate) stored: u64,
-    /// The last one and the reason, if that has failed.
-    pub(crate) failure: Option<(u64, ExternalError)>,
-}
-
-/// What the current worker has received and answered, besides [`Requests`].
-#[derive(Default)]
-struct Progress {
-    /// Whether the worker has received the saved state.
-    has_saved_state: bool,
-    /// The answers that the worker still owes, in order.
-    awaited: VecDeque<Awaited>,
-    /// Calls that were woken by a call whose own result is still missing. They are passed to the
-    /// core together with it. Otherwise, if the worker crashed before, the next one would wake them
-    /// a second time.
-    woken: Vec<StepProgress>,
-    /// When the worker began to work on the first of `awaited`.
-    since: Option<Instant>,
-    /// The last checkpoint that the worker knows to be stored.
-    stored: u64,
-    /// Changes of checkpoints that this worker has completed, and an earlier one could not.
-    carried: NamedChanges,
-    /// Whether the worker has run a call that must be skipped, so that its state is wrong.
-    is_invalid: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Awaited {
-    Restored,
-    Checkpointed(SnapshotId),
-    /// `alone` means that the worker has no other request, to find out which call crashes it.
-    Calls {
-        first: u64,
-        last: u64,
-        read: bool,
-        alone: bool,
-    },
-}
-
 /// The state of a worker.
 #[derive(Debug)]
 pub(crate) struct SavedState {
@@ -181,14 +130,9 @@ pub(crate) enum NextMessage {
     RestoreState(Bytes),
 }
 
-/// The worker sent an answer that does not match its requests.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it sent an unexpected answer")]
-pub(crate) struct UnexpectedAnswer;
-
 impl Journal {
     pub(crate) fn new(apply_timeout: Duration, load_timeout: Duration) -> Self {
-        Self { apply_timeout, load_timeout, limit_factor: 1, ..Self::default() }
+        Self { apply_timeout, load_timeout, ..Self::default() }
     }
 
     pub(crate) fn set_crash_record(&mut self, record: Rc<RefCell<CrashRecord>>) {
@@ -251,14 +195,16 @@ impl Journal {
         match action {
             WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
-                return if version < Version::V2 { self.limit_size() } else { None };
+                if version < Version::V2 {
+                    return self.blocks.request_if_due(&mut self.requests);
+                }
             }
             WorkerAction::Read { time_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, version, calls });
             }
             WorkerAction::Snapshot(id) => self.requests.push(ToWorker::Snapshot(id)),
             WorkerAction::Checkpoint(id, version) => {
-                self.is_own_snapshot_pending = false;
+                self.blocks.cancel();
                 self.requests.push(ToWorker::Checkpoint(id, version));
             }
             WorkerAction::Restore(state) => self.restore(StartingState::Block(state)),
@@ -274,29 +220,6 @@ impl Journal {
         None
     }
 
-    /// Requests a newer state if too many calls would have to run again. If the state has sets, the
-    /// core requests it, because the log must name the index of a checkpoint.
-    fn limit_size(&mut self) -> Option<Event> {
-        if self.is_own_snapshot_pending || !self.requests.exceed_limit(self.limit_factor) {
-            return None;
-        }
-        self.own_snapshot += 1;
-        let id = SnapshotId::Journal(self.own_snapshot);
-        self.is_own_snapshot_pending = true;
-        if self.has_sets {
-            return Some(Event::SetsFound(id));
-        }
-        self.requests.push(ToWorker::Snapshot(id));
-        None
-    }
-
-    /// The snapshot with that id is complete or has failed. It may be one of the core.
-    fn own_snapshot_ended(&mut self, id: SnapshotId) {
-        if id == SnapshotId::Journal(self.own_snapshot) {
-            self.is_own_snapshot_pending = false;
-        }
-    }
-
     fn set_saved_state(&mut self, state: StartingState) {
         if let StartingState::Block(block) = std::mem::replace(&mut self.saved_state, state) {
             self.outdated.push(block);
@@ -310,7 +233,7 @@ impl Journal {
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
         self.is_restoring = true;
-        self.is_own_snapshot_pending = false;
+        self.blocks.cancel();
 
         // Earlier crashes say nothing about the new state.
         self.suspects = None;
@@ -331,14 +254,19 @@ impl Journal {
 
     /// Returns what to send next to the worker. Writes a frame to `to`.
     pub(crate) fn send(&mut self, now: Instant, to: &mut BytesMut) -> NextMessage {
+        let next = self.next_message(now, to);
+        self.is_used |= !self.progress.awaited.is_empty();
+        next
+    }
+
+    fn next_message(&mut self, now: Instant, to: &mut BytesMut) -> NextMessage {
         // A suspect runs alone. If the worker crashes now, no other request can be the cause.
         let first = self.progress.awaited.front();
         if self.failed || matches!(first, Some(Awaited::Calls { alone: true, .. })) {
             return NextMessage::Nothing;
         }
-        let CheckpointProgress { complete, stored, .. } = self.checkpoints;
         // Until the store has the last complete checkpoint, a new worker would read a mix of two.
-        if !self.progress.has_saved_state && stored < complete {
+        if !self.progress.has_saved_state && self.checkpoints.is_unstored() {
             return NextMessage::Nothing;
         }
         if !std::mem::replace(&mut self.progress.has_saved_state, true) {
@@ -346,16 +274,17 @@ impl Journal {
                 StartingState::Loaded => {}
                 StartingState::Block(block) => {
                     let block = block.clone();
-                    self.expect(Awaited::Restored, now);
+                    self.progress.expect(Awaited::Restored, now);
                     return NextMessage::RestoreState(block);
                 }
                 StartingState::Store => {
-                    self.expect(Awaited::Restored, now);
+                    self.progress.expect(Awaited::Restored, now);
                     write_frame(&ToWorker::Open, to);
                     return NextMessage::Frame;
                 }
             }
         }
+        let stored = self.checkpoints.stored;
         if std::mem::replace(&mut self.progress.stored, stored) < stored {
             write_frame(&ToWorker::Stored(stored), to);
             return NextMessage::Frame;
@@ -365,7 +294,7 @@ impl Journal {
             let request = request.clone();
             self.requests.mark_next_sent();
             if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(_)) {
-                self.expect(Awaited::Checkpointed(id), now);
+                self.progress.expect(Awaited::Checkpointed(id), now);
             }
             return NextMessage::SaveState(request, id);
         }
@@ -380,7 +309,7 @@ impl Journal {
         if alone && !self.requests.is_skipped(first) {
             self.record.borrow_mut().begin(first);
         }
-        self.expect(Awaited::Calls { first, last, read, alone }, now);
+        self.progress.expect(Awaited::Calls { first, last, read, alone }, now);
         NextMessage::Frame
     }
 
@@ -401,26 +330,6 @@ impl Journal {
         self.blame(number)
     }
 
-    /// Remembers that the worker owes an answer. Its time starts now if it has nothing else to do.
-    fn expect(&mut self, awaited: Awaited, now: Instant) {
-        self.is_used = true;
-        if self.progress.awaited.is_empty() {
-            self.progress.since = Some(now);
-        }
-        self.progress.awaited.push_back(awaited);
-    }
-
-    /// The worker has answered the first request, which must be this one. The time of the next one
-    /// starts now.
-    fn answered(&mut self, awaited: Awaited, now: Instant) -> Result<(), UnexpectedAnswer> {
-        if self.progress.awaited.front() != Some(&awaited) {
-            return Err(UnexpectedAnswer);
-        }
-        self.progress.awaited.pop_front();
-        self.progress.since = Some(now);
-        Ok(())
-    }
-
     /// Handles an answer of the worker. Returns an event for the core if there is one.
     ///
     /// # Errors
@@ -433,7 +342,7 @@ impl Journal {
         match answer {
             FromWorker::Done { done, wake_at } => self.receive_done(done, wake_at, now),
             FromWorker::Restored(result) => {
-                self.answered(Awaited::Restored, now)?;
+                self.progress.answered(Awaited::Restored, now)?;
                 if !self.progress.has_saved_state
                     || self.progress.awaited.contains(&Awaited::Restored)
                 {
@@ -444,7 +353,7 @@ impl Journal {
                 Ok(std::mem::take(&mut self.is_restoring).then_some(Event::Restored(result)))
             }
             FromWorker::Checkpointed(id, result) => {
-                self.answered(Awaited::Checkpointed(id), now)?;
+                self.progress.answered(Awaited::Checkpointed(id), now)?;
                 if let Err(reason) = result {
                     tracing::error!("the checkpoint of the object's state failed: {reason}");
                 }
@@ -533,14 +442,12 @@ impl Journal {
             }
             Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
                 // The core proposes a checkpoint, which then replaces the journal.
-                self.has_sets = true;
-                self.is_own_snapshot_pending = true;
+                self.blocks.found_sets();
                 self.requests.remove_snapshot(id);
                 Some(Event::SetsFound(id))
             }
             Ok(SavedState { bytes, .. }) => {
-                self.limit_factor = 1;
-                self.own_snapshot_ended(id);
+                self.blocks.saved(id);
                 self.set_saved_state(StartingState::Block(bytes.clone()));
                 self.requests.remove_until_state(id);
                 Some(Event::Snapshot(id, Ok(bytes)))
@@ -567,28 +474,21 @@ impl Journal {
         if self.progress.is_invalid {
             return None;
         }
-        let is_repeated = number <= self.checkpoints.reported;
-        if let SavedChanges::Complete(_, changes) = &mut saved {
-            self.progress.carried.merge(std::mem::take(changes));
-            if !is_repeated {
-                *changes = std::mem::take(&mut self.progress.carried);
-                self.checkpoints.complete = number;
-                self.set_saved_state(StartingState::Store);
-                self.requests.remove_until_state(SnapshotId::Core(number));
+        // A repeated checkpoint also says nothing about the crashes at a later one.
+        if self.checkpoints.is_reported(number) {
+            if let SavedChanges::Complete(_, changes) = saved {
+                self.progress.carried.merge(changes);
             }
+            return None;
         }
-        (!is_repeated).then(|| self.report_changes(number, saved))
-    }
-
-    fn report_changes(&mut self, number: u64, saved: SavedChanges) -> Event {
-        // A checkpoint that is only repeated says nothing about the crashes at a later one.
         self.crashes = 0;
-        self.checkpoints.reported = number;
-        self.checkpoints.failure = match &saved {
-            SavedChanges::Failed(reason) => Some((number, reason.clone())),
-            SavedChanges::Complete(..) | SavedChanges::Incomplete => None,
-        };
-        Event::Changes(number, saved)
+        if let SavedChanges::Complete(_, changes) = &mut saved {
+            let own = std::mem::replace(changes, std::mem::take(&mut self.progress.carried));
+            changes.merge(own);
+            self.set_saved_state(StartingState::Store);
+            self.requests.remove_until_state(SnapshotId::Core(number));
+        }
+        Some(self.checkpoints.report(number, saved))
     }
 
     /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
@@ -596,7 +496,7 @@ impl Journal {
         self.crashes = 0;
         self.requests.remove_state(SnapshotId::Core(number));
         let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());
-        (number > self.checkpoints.reported).then(|| self.report_changes(number, failed))
+        (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))
     }
 
     fn state_not_saved(&mut self, id: SnapshotId, reason: String) -> Option<Event> {
@@ -604,8 +504,7 @@ impl Journal {
             self.export_ended(id, Err(reason));
             return None;
         }
-        self.own_snapshot_ended(id);
-        self.limit_factor = self.limit_factor.saturating_mul(2);
+        self.blocks.failed(id);
         self.requests.remove_snapshot(id);
         if matches!(id, SnapshotId::Journal(_)) {
             tracing::warn!("the object's state can't be saved: {reason}");

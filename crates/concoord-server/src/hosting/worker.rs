@@ -1,155 +1,41 @@
 //! Manages the worker: the process that hosts the objects of Python classes.
 //!
-//! This module sends the worker requests, kills it if it takes too long, and replaces it if it has
-//! ended. The [`Journal`] contains the requests that a new worker needs. All these workers run the
-//! same code; [`worker_switch`](crate::hosting::worker_switch) switches to other code.
+//! The supervisor keeps a process running, and the [journal](crate::hosting::journal) contains the
+//! requests that a new one needs. All these processes run the same code;
+//! [`worker_switch`](crate::hosting::worker_switch) switches to other code.
 
+mod migrated_process;
 mod process;
 mod state_pipes;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 
 use std::cell::RefCell;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use concoord_core::replica::{Event, SavedChanges, WorkerAction};
-use concoord_protocol::code::{Code, Migration};
-use concoord_protocol::message::{
-    ExportPage, FromWorker, SnapshotId, ToWorker, Written, write_frame,
-};
-use concoord_protocol::version::Version;
-use concoord_store::{NamedChanges, Tables};
-use tokio::io::AsyncWriteExt;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use bytes::Bytes;
+use concoord_core::replica::WorkerAction;
+use concoord_protocol::code::Code;
+use concoord_protocol::message::ExportPage;
+use concoord_store::Tables;
 
+pub(crate) use self::migrated_process::{MigratedProcess, export_saved_state};
 pub use self::process::LoadError;
-use self::process::{Process, describe, next, with_output};
-use self::state_pipes::StatePipes;
-use crate::fail_point::{before_worker_event, maybe_abort};
-use crate::hosting::journal::{CheckpointProgress, CrashRecord, Journal, NextMessage};
+use self::process::Process;
+use self::supervisor::{Host, start_and_supervise, supervise};
+use crate::hosting::journal::{CheckpointProgress, CrashRecord};
 use crate::hosting::record_service::WorkerTables;
-use crate::net::connection::Reader;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
 use crate::storage::SharedStore;
 use crate::task::Task;
 
-/// Size of the buffer after which it is written to the worker.
-const WRITE_BYTES: usize = 256 << 10;
-
-/// Pause before a new worker is started. It doubles after each crash, so that a worker that always
-/// crashes uses little processor time.
-const RESTART_PAUSE: Duration = Duration::from_millis(100);
-
-/// The longest pause. A worker that ran for longer resets the pause.
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
-
-/// A process with new code that has migrated the objects, or is doing so.
-pub(crate) struct MigratedProcess {
-    process: Process,
-    code: Arc<Code>,
-    pub(crate) tables: WorkerTables,
-    /// The state after the migration, if that is a block and not in the tables.
-    pub(crate) block: Option<Bytes>,
-}
-
-impl MigratedProcess {
-    /// Starts a process with the new code, and migrates the block that `old_state` returns.
-    pub(crate) async fn run(
-        (spec, store): (&WorkerSpec, SharedStore),
-        default_class: &str,
-        migration: &Migration,
-        version: Version,
-        old_state: impl Future<Output = Result<Bytes, LoadError>>,
-    ) -> Result<Self, LoadError> {
-        let (code, tables) = (Arc::clone(&migration.code), WorkerTables::new(store, Tables::new()));
-        let (mut process, old_state) =
-            tokio::try_join!(Process::start(spec, &code, default_class, &tables), old_state)?;
-        let block = Some(process.migrate(migration, version, old_state).await?);
-        Ok(Self { process, code, tables, block })
-    }
-
-    /// Starts a process with the new code, which writes its objects into these tables.
-    pub(super) async fn open(
-        spec: &WorkerSpec,
-        code: Arc<Code>,
-        tables: WorkerTables,
-    ) -> Result<Self, LoadError> {
-        let mut process = Process::start(spec, &code, "", &tables).await?;
-        process.tell(&ToWorker::Open).await.map_err(gone)?;
-        next(&mut process.reader).await.map_err(gone)?;
-        Ok(Self { process, code, tables, block: None })
-    }
-
-    /// Starts a process that exports the objects in these tables, with any versions of the packages.
-    pub(super) async fn exporter(
-        spec: &WorkerSpec,
-        code: Arc<Code>,
-        tables: WorkerTables,
-    ) -> Result<Self, LoadError> {
-        let process = Process::start_with_any_packages(spec, &code, &tables).await?;
-        Ok(Self { process, code, tables, block: None })
-    }
-
-    /// Migrates an exported page. Returns the changes of the tables.
-    pub(super) async fn migrate_page(
-        &mut self,
-        &Migration { id, time_ms, clock_ms, .. }: &Migration,
-        page: Bytes,
-    ) -> Result<NamedChanges, LoadError> {
-        let migrate = ToWorker::MigratePage { id, time_ms, clock_ms };
-        let changes = self.process.convert(page, migrate, ToWorker::SaveChanges(0)).await?;
-        decode_changes(changes).await.map_err(LoadError)
-    }
-
-    /// Tells the process that its tables have these changes.
-    pub(super) async fn confirm_page(&mut self) -> Result<(), LoadError> {
-        self.process.tell(&ToWorker::Stored(0)).await.map_err(gone)
-    }
-}
-
-fn gone(error: impl std::fmt::Display) -> LoadError {
-    LoadError(format!("the worker crashed during the migration: {error}"))
-}
-
-async fn decode_changes(bytes: Bytes) -> Result<NamedChanges, String> {
-    let decoded = spawn_blocking(move || NamedChanges::decode(&bytes)).await;
-    decoded.expect("decoding does not panic").ok_or_else(|| "the records are invalid".into())
-}
-
-/// Converts a saved state to the form that other code can migrate, with the code that wrote it.
-/// The packages of that code may have other versions by now.
-pub(crate) async fn export_saved_state(
-    spec: &WorkerSpec,
-    code: &Code,
-    default_class: &str,
-    state: Bytes,
-) -> Result<Bytes, LoadError> {
-    Process::export_with_any_packages(spec, code, default_class, state).await
-}
-
 /// The worker. Its process is replaced when it ends.
 pub(crate) struct Worker {
     host: Rc<Host>,
     _supervisor: Task,
-}
-
-struct Host {
-    spec: WorkerSpec,
-    code: Arc<Code>,
-    default_class: String,
-    tables: WorkerTables,
-    journal: RefCell<Journal>,
-    /// Notified when the journal has changed.
-    changed: Notify,
-    inbox: Inbox,
 }
 
 impl Worker {
@@ -166,7 +52,7 @@ impl Worker {
         Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
     }
 
-    /// Starts a worker with the cluster's code. [`Event::Restored`] follows.
+    /// Starts a worker with the cluster's code. `Event::Restored` follows.
     pub(crate) fn from_code(
         spec: WorkerSpec,
         code: Arc<Code>,
@@ -241,263 +127,5 @@ impl Worker {
         self.host.deliver(event);
         self.host.free_outdated();
         self.host.changed.notify_one();
-    }
-}
-
-async fn start_and_supervise(host: Rc<Host>) {
-    match Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await {
-        Ok(process) => {
-            if !host.journal.borrow().is_restoring() {
-                host.inbox.post(Event::Restored(Ok(())));
-            }
-            supervise(host, process).await;
-        }
-        Err(error) => host.inbox.post(Event::Restored(Err(error.to_string().into()))),
-    }
-}
-
-/// Keeps a worker running until this task is dropped.
-async fn supervise(host: Rc<Host>, mut process: Process) {
-    let mut pause = RESTART_PAUSE;
-    loop {
-        let started = Instant::now();
-        let reason = host.serve(&mut process).await;
-        process.kill().await;
-        let event = host.journal.borrow_mut().worker_ended();
-        tracing::warn!("the worker of {} is replaced: {reason}", host.code.classes().join(" and "));
-        host.deliver(event);
-        if started.elapsed() > RESTART_PAUSE_MAX {
-            pause = RESTART_PAUSE;
-        }
-        process = host.replace(&mut pause).await;
-    }
-}
-
-impl Host {
-    fn new(
-        spec: WorkerSpec,
-        code: Arc<Code>,
-        default_class: &str,
-        tables: WorkerTables,
-        inbox: Inbox,
-    ) -> Rc<Self> {
-        let journal = RefCell::new(Journal::new(spec.apply_timeout, spec.load_timeout));
-        Rc::new(Self {
-            spec,
-            code,
-            default_class: default_class.into(),
-            tables,
-            journal,
-            changed: Notify::new(),
-            inbox,
-        })
-    }
-
-    fn deliver(&self, event: Option<Event>) {
-        if let Some(event) = event {
-            maybe_abort(before_worker_event(&event));
-            self.inbox.post(event);
-        }
-    }
-
-    /// Serves a worker until it must be replaced. Returns the reason.
-    async fn serve(self: &Rc<Self>, process: &mut Process) -> String {
-        let Process { child, reader, writer, states, tail, .. } = process;
-        let ended = tokio::select! {
-            ended = self.write(writer, states) => ended,
-            error = self.read(reader, states) => error,
-            reason = self.check_timeouts(states) => return reason,
-            ended = child.wait() => describe(ended),
-        };
-        with_output(ended, &tail.borrow().join("\n"))
-    }
-
-    /// Sends requests. Returns when the worker can't be written to or must be replaced.
-    async fn write(&self, writer: &mut OwnedWriteHalf, states: &RefCell<StatePipes>) -> String {
-        let mut out = BytesMut::new();
-        loop {
-            if self.journal.borrow().is_invalid() {
-                return "it has run a call that must be skipped".into();
-            }
-            if self.journal.borrow().has_failed() {
-                return "it could not restore the state".into();
-            }
-            let next = self.journal.borrow_mut().send(Instant::now(), &mut out);
-            // Collect frames, so that one system call writes many of them.
-            if next == NextMessage::Frame && out.len() < WRITE_BYTES {
-                continue;
-            }
-            if next == NextMessage::Nothing && out.is_empty() {
-                let report = self.journal.borrow_mut().report_suspect();
-                match report {
-                    Some(event) => self.deliver(Some(event)),
-                    None => self.changed.notified().await,
-                }
-                continue;
-            }
-            if let Err(error) = send(next, &mut out, writer, states).await {
-                return format!("it can't be written to: {error}");
-            }
-        }
-    }
-
-    /// Handles the answers of the worker. Returns when it has closed its socket or sent nonsense.
-    async fn read(
-        self: &Rc<Self>,
-        reader: &mut Reader<OwnedReadHalf>,
-        states: &RefCell<StatePipes>,
-    ) -> String {
-        loop {
-            let answer = match next(reader).await {
-                // The state itself comes through a pipe, and may still be on its way.
-                Ok(FromWorker::Snapshot(id, written)) => {
-                    let written = written.map_err(|error| error.to_string());
-                    let checkpoint = self.journal.borrow().checkpoint_of(id);
-                    match checkpoint {
-                        Some(number) => self.receive_changes(number, written, states).await,
-                        None => self.receive_state(id, written, states),
-                    }
-                    continue;
-                }
-                Ok(answer) => answer,
-                Err(error) => return error.to_string(),
-            };
-            let received = self.journal.borrow_mut().receive(answer, Instant::now());
-            match received {
-                Ok(event) => self.deliver(event),
-                Err(error) => return error.to_string(),
-            }
-            // The next request may have waited for this answer.
-            self.changed.notify_one();
-        }
-    }
-
-    /// Handles a state that the worker has written, as soon as its pipe is read to the end.
-    fn receive_state(
-        self: &Rc<Self>,
-        id: SnapshotId,
-        written: Result<Written, String>,
-        states: &RefCell<StatePipes>,
-    ) {
-        let mut states = states.borrow_mut();
-        let Some(reader) = states.take(id) else { return };
-        let host = Rc::clone(self);
-        states.add_task(Task::spawn(async move {
-            let state = reader.finish(written).await;
-            let event = host.journal.borrow_mut().receive_state(id, state);
-            host.deliver(event);
-            host.free_outdated();
-            host.changed.notify_one();
-        }));
-    }
-
-    /// Handles the changes of a checkpoint. No later answer may overtake them.
-    async fn receive_changes(
-        &self,
-        number: u64,
-        written: Result<Written, String>,
-        states: &RefCell<StatePipes>,
-    ) {
-        let Some(reader) = states.borrow_mut().take(SnapshotId::Core(number)) else { return };
-        let changes = match reader.finish(written).await {
-            Ok(state) if state.has_sets => Ok(None),
-            Ok(state) => decode_changes(state.bytes).await.map(Some),
-            Err(reason) => Err(reason),
-        };
-        let saved = match changes {
-            Ok(Some(changes)) => {
-                SavedChanges::Complete(self.tables.keep(&self.code.classes()), changes)
-            }
-            Ok(None) => SavedChanges::Incomplete,
-            Err(reason) => SavedChanges::Failed(reason.into()),
-        };
-        let event = self.journal.borrow_mut().receive_changes(number, saved);
-        self.deliver(event);
-        self.free_outdated();
-        self.changed.notify_one();
-    }
-
-    /// Frees old states in another thread: for hundreds of megabytes, this takes tens of
-    /// milliseconds.
-    fn free_outdated(&self) {
-        let outdated = self.journal.borrow_mut().take_outdated();
-        if !outdated.is_empty() {
-            spawn_blocking(move || drop(outdated));
-        }
-    }
-
-    /// Returns when the worker has exceeded a timeout, with the reason for its replacement.
-    async fn check_timeouts(&self, states: &RefCell<StatePipes>) -> String {
-        loop {
-            match self.time_left(states) {
-                Ok(left) => sleep(left).await,
-                Err(reason) => return reason,
-            }
-        }
-    }
-
-    /// Returns when to check again, or why the worker must be replaced.
-    fn time_left(&self, states: &RefCell<StatePipes>) -> Result<Duration, String> {
-        let WorkerSpec { apply_timeout, load_timeout, .. } = self.spec;
-        // No request that begins until the next check can exceed its timeout before.
-        let shortest = apply_timeout.min(load_timeout);
-        let now = Instant::now();
-        if self.tables.is_reading() {
-            self.journal.borrow_mut().restart_timeout(now);
-        }
-        let journal = self.journal.borrow();
-        let left = journal.time_left(now).unwrap_or(shortest);
-        if left.is_zero() {
-            return Err("it did not answer a request in time".into());
-        }
-        let stalled = states.borrow_mut().stalled(now, |id| journal.is_saving(id));
-        if stalled > load_timeout {
-            return Err(format!("saving its state made no progress for {load_timeout:?}"));
-        }
-        Ok(left.min(shortest))
-    }
-
-    /// Starts a new worker. Tries again until one has loaded the code.
-    async fn replace(&self, pause: &mut Duration) -> Process {
-        let mut has_failed = false;
-        loop {
-            sleep(*pause).await;
-            *pause = RESTART_PAUSE_MAX.min(*pause * 2);
-            // Wait until the core has decided what to do, if a new worker would crash again.
-            while self.journal.borrow().has_failed() {
-                self.changed.notified().await;
-            }
-            match Process::start(&self.spec, &self.code, &self.default_class, &self.tables).await {
-                Ok(process) => {
-                    self.deliver(has_failed.then_some(Event::WorkerAvailable(Ok(()))));
-                    return process;
-                }
-                Err(reason) => {
-                    has_failed = true;
-                    self.deliver(Some(Event::WorkerAvailable(Err(reason.to_string().into()))));
-                }
-            }
-        }
-    }
-}
-
-/// Writes the buffer and the next message.
-async fn send(
-    next: NextMessage,
-    out: &mut BytesMut,
-    writer: &mut OwnedWriteHalf,
-    states: &RefCell<StatePipes>,
-) -> io::Result<()> {
-    match next {
-        NextMessage::Frame | NextMessage::Nothing => writer.write_all_buf(out).await,
-        NextMessage::SaveState(request, id) => {
-            write_frame(&request, out);
-            let pipe = states.borrow_mut().read(id)?;
-            state_pipes::send(writer, out, pipe).await
-        }
-        NextMessage::RestoreState(state) => {
-            write_frame(&ToWorker::Restore, out);
-            state_pipes::send(writer, out, state_pipes::write(state)?).await
-        }
     }
 }

@@ -22,8 +22,8 @@ use concoord_protocol::message::{
 use concoord_protocol::value::{Arguments, Value};
 
 use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
+use crate::net::backup_sender;
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
-use crate::net::snapshot_transfer;
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
@@ -350,7 +350,7 @@ impl Clients {
         store: SharedStore,
     ) {
         if let Some(connection) = self.connection(id) {
-            self.spawn(snapshot_transfer::send_backup(connection, metadata, snapshot, store));
+            self.spawn(backup_sender::send_backup(connection, metadata, snapshot, store));
         }
     }
 

@@ -2,11 +2,32 @@
 //!
 //! These functions read and write the store, so they must not run on the thread of the driver.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use bytes::Bytes;
 use concoord_core::format::durable::{Content, Digest, Snapshot};
 use concoord_protocol::message::SnapshotHeader;
 use concoord_protocol::version::Version;
 use concoord_store::{Export, Import, ImportError, Store, StoreError};
+use tokio::task::spawn_blocking;
+
+/// A value that only threads for blocking work use.
+pub(super) struct Blocking<T>(pub(super) Arc<Mutex<T>>);
+
+impl<T: Send + 'static> Blocking<T> {
+    pub(super) fn new(value: T) -> Self {
+        Self(Arc::new(Mutex::new(value)))
+    }
+
+    pub(super) async fn with<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut T) -> R + Send + 'static,
+    ) -> R {
+        let shared = Arc::clone(&self.0);
+        let work = move || work(&mut shared.lock().unwrap_or_else(PoisonError::into_inner));
+        spawn_blocking(work).await.expect("the work does not panic")
+    }
+}
 
 /// Reads the bytes of a snapshot.
 pub(super) struct Outgoing {

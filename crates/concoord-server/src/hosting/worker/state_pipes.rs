@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use concoord_protocol::message::{SnapshotId, Written};
+use concoord_store::NamedChanges;
 use rustix::cmsg_space;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -174,4 +175,10 @@ fn send_with_descriptor(
         Err(Errno::MSGSIZE) => Err(io::ErrorKind::WouldBlock.into()),
         sent => Ok(sent?),
     }
+}
+
+/// Decodes the changes that a worker has written to a pipe.
+pub(super) async fn decode_changes(bytes: Bytes) -> Result<NamedChanges, String> {
+    let decoded = spawn_blocking(move || NamedChanges::decode(&bytes)).await;
+    decoded.expect("decoding does not panic").ok_or_else(|| "the records are invalid".into())
 }

@@ -1,11 +1,14 @@
 //! Workers that crash, hang and are replaced.
 
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_core::replica::{Event, SavedChanges};
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::message::{CacheLimit, HostedCall, StepProgress};
+use concoord_protocol::message::{CacheLimit, HostedCall, SnapshotId, StepProgress};
 use concoord_protocol::value::Value;
+use concoord_protocol::version::Version;
 use concoord_store::Checkpoint;
 use concoord_test::fake_worker::{
     self, BALLAST_RECORDS, CHANGED, DIES_OF_CHECKPOINT, HANGS_OF_SNAPSHOT,

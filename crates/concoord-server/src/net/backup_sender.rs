@@ -1,0 +1,72 @@
+//! Sends a backup to a client.
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use concoord_core::format::durable::{Digest, Snapshot};
+use concoord_protocol::limits::CHUNK_BYTES;
+use concoord_protocol::message::{Answer, SnapshotHeader, SnapshotMetadata};
+use tokio::task::yield_now;
+
+use crate::net::connection::Connection;
+use crate::net::snapshot_transfer::Source;
+use crate::storage::SharedStore;
+
+/// How often a client that waits for a backup gets a sign of life.
+const WAITING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends a backup to a client.
+pub(crate) async fn send_backup(
+    connection: Rc<Connection>,
+    metadata: SnapshotMetadata,
+    snapshot: Snapshot,
+    store: SharedStore,
+) {
+    let source = Source::new(snapshot, store);
+    let sent = match backup_header(&connection, &source).await {
+        Ok(header) => {
+            connection.push(&Answer::Backup(metadata, header));
+            source.send(&connection, 0, |_, chunk| Ok(Answer::Part(chunk))).await
+        }
+        Err(error) => {
+            connection.push(&Answer::NoBackup(error.to_string()));
+            connection.drained().await
+        }
+    };
+    if let Err(error) = sent {
+        // The client must not take the next answer for a part of the backup.
+        connection.close();
+        tracing::debug!("a backup was not sent: {error}");
+    }
+}
+
+/// Returns the header of a backup. Its digest covers all bytes, so this reads them once.
+async fn backup_header(connection: &Connection, source: &Source) -> io::Result<SnapshotHeader> {
+    let (header, is_block) = source.bytes.with(|bytes| (bytes.header(), bytes.is_block())).await;
+    if is_block {
+        return Ok(header);
+    }
+    let mut digest = Digest::of(header.index, header.term, header.state);
+    let (mut offset, mut told) = (0, Instant::now());
+    while Some(offset) < header.bytes() {
+        let part = source.read(offset).await?;
+        // A record may have gigabytes.
+        for chunk in part.chunks(4 * CHUNK_BYTES) {
+            if offset < header.state {
+                digest.state(chunk);
+            } else {
+                digest.object(chunk);
+            }
+            yield_now().await;
+        }
+        offset += part.len() as u64;
+        if told.elapsed() > WAITING_INTERVAL {
+            told = Instant::now();
+            connection
+                .push(&Answer::Waiting("the replica checks the records of the backup".into()));
+            connection.drained().await?;
+        }
+    }
+    Ok(SnapshotHeader { digest: digest.end(), ..header })
+}
