@@ -13,6 +13,7 @@ use concoord::{Error, Status, status_of};
 use concoord_test::{SOON, holds_soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::backup_load::take_backup;
 use crate::faulty_disk::Disk;
 use crate::load::Kind;
 use crate::network::{Network, address, namespace};
@@ -97,6 +98,13 @@ impl Cluster {
         leader.expect("one leads")
     }
 
+    /// Waits until each replica with objects gives a backup.
+    pub(crate) fn check_stores(&self) {
+        for replica in self.replicas.iter().filter(|it| self.setup.witness != Some(it.host)) {
+            until(&format!("replica {} gives a backup", replica.host), || replica.gives_backup());
+        }
+    }
+
     /// Waits until all replicas have applied the same index and have the same view, which contains
     /// all of them. Then checks that they have the same state.
     pub(crate) fn check_agreement(&self) {
@@ -132,9 +140,14 @@ impl Cluster {
 }
 
 impl Setup {
-    /// The data folder of the replica on that host.
+    /// The folder at which the disk of that host is mounted.
     pub(crate) fn data(&self, host: u8) -> PathBuf {
         self.folder.join(format!("data{host}"))
+    }
+
+    /// The folder of the replica's files, inside that one.
+    pub(crate) fn replica_folder(&self, host: u8) -> PathBuf {
+        self.data(host).join("replica")
     }
 
     /// The file that sets the clock of a host.
@@ -171,6 +184,8 @@ impl Setup {
             command.arg("--witness");
         } else {
             command.args(["--python", &self.python]);
+            // The worker reads its objects from the store again after each checkpoint.
+            command.args(["--cache", "0objects"]);
         }
         if self.short_timeouts && self.witness != Some(host) {
             command.args(["--dead-timeout", "2", "--session-timeout", "2"]);
@@ -179,7 +194,7 @@ impl Setup {
             command.args(["-b", bootstrap]);
         }
         if self.disk != Disk::None {
-            command.arg("-w").arg("--data-dir").arg(self.data(host).join("replica"));
+            command.arg("-w").arg("--data-dir").arg(self.replica_folder(host));
         }
         command.env("PYTHONPATH", &self.objects);
         command.env("PYTHONDONTWRITEBYTECODE", "1");
@@ -229,6 +244,20 @@ impl Replica {
     pub(crate) fn restart(&mut self) {
         let command = self.setup.command(self.host, &self.bootstrap);
         (self.child, self.said) = spawn(command, &self.setup.folder, self.host);
+    }
+
+    /// Sets the files of a replica aside that has ended, and lets it join the others again.
+    pub(crate) fn rebuild(&mut self) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
+        command.args(["rebuild", "--data-dir"]).arg(self.setup.replica_folder(self.host));
+        let output = command.output().expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+        self.bootstrap = bootstrap((1..=self.setup.replicas).filter(|host| *host != self.host));
+        self.restart();
+    }
+
+    pub(crate) fn gives_backup(&self) -> bool {
+        take_backup(&format!("{}:{PORT}", address(self.host)))
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

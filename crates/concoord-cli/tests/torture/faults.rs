@@ -42,11 +42,12 @@ pub(crate) enum Fault {
     DiskError,
     SlowDisk,
     PowerLoss,
+    BitFlip,
     RotateKey,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::None,
         Self::Kill,
         Self::KillLeader,
@@ -68,6 +69,7 @@ impl Fault {
         Self::DiskError,
         Self::SlowDisk,
         Self::PowerLoss,
+        Self::BitFlip,
         Self::RotateKey,
     ];
 
@@ -94,6 +96,7 @@ impl Fault {
             Self::DiskError => "disk-error",
             Self::SlowDisk => "slow-disk",
             Self::PowerLoss => "power-loss",
+            Self::BitFlip => "bit-flip",
             Self::RotateKey => "rotate-key",
         }
     }
@@ -123,6 +126,7 @@ impl Fault {
             Self::DiskError => "a replica's syncs fail with EIO",
             Self::SlowDisk => "a replica's syncs take up to a second longer",
             Self::PowerLoss => "cut the power of all disks at once, then replay their journals",
+            Self::BitFlip => "flip bits in the store of a replica that runs, or was killed",
             Self::RotateKey => "replace the cluster key, and remove the old one; no call may fail",
         }
     }
@@ -132,7 +136,7 @@ impl Fault {
         match self {
             Self::FullDisk => Disk::Tmpfs,
             Self::PowerLoss => Disk::Ext4,
-            Self::DiskError | Self::KillAll | Self::SlowDisk => Disk::Folder,
+            Self::DiskError | Self::KillAll | Self::SlowDisk | Self::BitFlip => Disk::Folder,
             _ if durable => Disk::Folder,
             _ => Disk::None,
         }
@@ -180,6 +184,7 @@ impl Fault {
             Self::DiskError => fail_syncs(cluster, *random.choose(&cluster.hosts())),
             Self::SlowDisk => slow_syncs(cluster, random, hold),
             Self::PowerLoss => cut_power(cluster, random),
+            Self::BitFlip => damage_store(cluster, random),
             Self::RotateKey => rotate_key(cluster),
         }
     }
@@ -319,7 +324,7 @@ fn fill(cluster: &mut Cluster, host: u8, hold: Duration) {
     faulty_disk::fill(&folder);
     grow_log(cluster.setup.kind, &cluster.bootstrap());
     let replica = cluster.replica(host);
-    until("the disk is full", || has_logged(replica, before, "until there is space"));
+    until("the disk is full", || has_logged(replica, before, "no entries until there is space"));
     sleep(hold);
     let full = replica.log().len();
     faulty_disk::free(&folder);
@@ -376,6 +381,33 @@ fn cut_power(cluster: &mut Cluster, random: &mut Random) {
         faulty_disk::restore_power(&cluster.setup.data(*host));
     }
     restart_all(cluster, random);
+}
+
+/// The replica must go on, copy the state from the others, or stop and name the command that helps.
+fn damage_store(cluster: &mut Cluster, random: &mut Random) {
+    let host = *random.choose(&cluster.hosts());
+    let folder = cluster.setup.replica_folder(host);
+    let replica = cluster.replica(host);
+    let is_killed = random.below(2) == 0;
+    if is_killed {
+        replica.kill();
+    }
+    for _ in 0..=random.below(8) {
+        faulty_disk::flip_bits(&folder, random);
+    }
+    if is_killed {
+        replica.restart();
+    }
+    // A backup reads all records. So two replicas never lose their state at the same time.
+    until("the replica has a whole store again", || {
+        if replica.has_ended() {
+            let log = replica.log();
+            let last = log.lines().last().unwrap_or_default();
+            assert!(last.contains("is damaged") && last.contains("concoord rebuild"), "{last}");
+            replica.rebuild();
+        }
+        replica.gives_backup()
+    });
 }
 
 fn rotate_key(cluster: &Cluster) {

@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use concoord_test::until;
+use concoord_test::{Random, until};
 
 use crate::network::run;
 
@@ -22,7 +23,7 @@ pub(crate) enum Disk {
     Ext4,
 }
 
-/// Enough for some segments of the log and two snapshots.
+/// Enough for some segments of the log and the store.
 const TMPFS_MIB: u64 = 384;
 const EXT4_MIB: u64 = 768;
 const MIB: u64 = 1 << 20;
@@ -71,6 +72,22 @@ pub(crate) fn free(folder: &Path) {
 
 fn filling(folder: &Path) -> PathBuf {
     folder.join("filling")
+}
+
+/// Flips a random bit in each file of the store in that data folder.
+pub(crate) fn flip_bits(folder: &Path, random: &mut Random) {
+    let files = fs::read_dir(folder).expect("the replica has created it").flatten();
+    for file in files.filter(|file| file.file_name().to_string_lossy().starts_with("store-")) {
+        // A replica that runs may delete or shorten the file meanwhile.
+        drop(flip_bit(&file.path(), random));
+    }
+}
+
+fn flip_bit(path: &Path, random: &mut Random) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let (at, mut byte) = (random.below(file.metadata()?.len().max(1)), [0]);
+    file.read_exact_at(&mut byte, at)?;
+    file.write_all_at(&[byte[0] ^ (1 << random.below(8))], at)
 }
 
 /// Cuts the power of the disk. Nothing is written from now on, and unsynced data is lost.

@@ -19,6 +19,7 @@
     reason = "a failed test stops and prints the reason"
 )]
 
+mod backup_load;
 mod cluster;
 mod faults;
 mod faulty_disk;

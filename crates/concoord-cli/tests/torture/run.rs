@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use concoord_test::history::{Answer, Call, Operation};
 use concoord_test::{Random, checker};
 
+use crate::backup_load::Backups;
 use crate::cluster::{Cluster, Setup};
 use crate::faults::{Fault, between};
+use crate::faulty_disk::Disk;
 use crate::load::{Kind, Load};
 use crate::lock_load::LockLoad;
 use crate::network::run as run_tool;
@@ -108,6 +110,8 @@ impl Run {
 
     /// Causes the fault repeatedly until the time is over. Returns how often.
     fn inject(&self, cluster: &mut Cluster, random: &mut Random, check: &dyn Fn()) -> u64 {
+        let is_durable = cluster.setup.disk != Disk::None;
+        let backups = is_durable.then(|| Backups::start(cluster.bootstrap()));
         let length = Duration::from_secs(self.seconds);
         let end = Instant::now() + length;
         let mut faults = 0;
@@ -116,6 +120,11 @@ impl Run {
             faults += 1;
             check();
             sleep(between(random, PAUSE_MS));
+        }
+        if let Some(backups) = backups {
+            backups.stop();
+            // A backup reads all records, so it finds the damage that is left in a store.
+            cluster.check_stores();
         }
         faults
     }
