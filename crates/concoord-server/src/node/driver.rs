@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
-use concoord_core::format::durable::Recovered;
+use concoord_core::format::durable::{Recovered, Snapshot};
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
@@ -255,21 +255,12 @@ impl Driver {
             ));
         }
         let store = disk.start_store(&inbox)?;
-        let mut restore = None;
-        if let Some(backup) = backup {
-            let migrated =
-                local_code::migrate_backup(backup, &config.object, &local_code, &store.shared)
-                    .await;
-            restore = Some(migrated.map_err(|error| RunError::Stopped(error.to_string()))?);
-        }
+        let restore = restore(backup, config, &local_code, &store).await?;
         if let (Some(storage), None) = (&disk.0, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
         }
-        let has_class =
-            hosting.classes.get(&hosting.default_class).is_some() || !local_code.is_empty();
-        if !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt) {
-            // A founder can only join if it has no class, or if it has belonged to a cluster.
+        if must_join_founders(config, &hosting) {
             bootstrap.extend_from_slice(&config.founders);
         }
         let member = Member {
@@ -499,6 +490,25 @@ impl Driver {
     fn publish(&self) {
         self.dns.publish(|| self.replica.borrow().status_without_digest());
     }
+}
+
+/// Returns the state of a backup, with its tables in the store.
+async fn restore(
+    backup: Option<Backup>,
+    config: &ReplicaConfig,
+    local_code: &Code,
+    store: &StoreThread,
+) -> Result<Option<Snapshot>, RunError> {
+    let Some(backup) = backup else { return Ok(None) };
+    let migrated = local_code::migrate_backup(backup, &config.object, local_code, &store.shared);
+    migrated.await.map(Some).map_err(|error| RunError::Stopped(error.to_string()))
+}
+
+/// A founder can only join if it has no class, or if it has belonged to a cluster.
+fn must_join_founders(config: &ReplicaConfig, hosting: &Hosting) -> bool {
+    let has_class =
+        hosting.classes.get(&hosting.default_class).is_some() || !hosting.code.is_empty();
+    !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt)
 }
 
 /// Creates the replica from its persisted state, or a new one if there is none. If it is `joining`,
