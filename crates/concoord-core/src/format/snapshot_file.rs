@@ -393,7 +393,7 @@ mod tests {
 
     fn snapshot(state: usize, object: Option<usize>) -> Snapshot {
         let bytes = |bytes: usize| (0..bytes).map(|at| (at % 251) as u8).collect::<Bytes>();
-        Snapshot { index: 9, term: 3, state: bytes(state), object: object.map(bytes) }
+        Snapshot { index: 9, term: 3, state: bytes(state), content: object.map(bytes).into() }
     }
 
     fn written(snapshot: &Snapshot) -> Vec<u8> {
@@ -428,15 +428,18 @@ mod tests {
             [(0, None), (0, Some(7)), (1, Some(0)), (PART_BYTES + 3, Some(2 * PART_BYTES))]
         {
             let snapshot = snapshot(state, object);
+            let mut digest = Digest::of(snapshot.index, snapshot.term, state as u64);
+            digest.state(&snapshot.state);
+            snapshot.content.block().into_iter().for_each(|block| digest.object(block));
             let header = SnapshotHeader {
                 index: snapshot.index,
                 term: snapshot.term,
                 state: state as u64,
                 object: object.map(|bytes| bytes as u64),
-                digest: snapshot.digest(),
+                digest: digest.end(),
             };
             let all =
-                [&snapshot.state[..], snapshot.object.as_deref().unwrap_or_default()].concat();
+                [&snapshot.state[..], snapshot.content.block().map_or(&[], |block| block)].concat();
             for piece in [1_000, PART_BYTES, 3 * PART_BYTES] {
                 let mut writer = Writer::begin(&metadata(), &header, Vec::new()).unwrap();
                 all.chunks(piece).for_each(|bytes| writer.push(bytes).unwrap());
@@ -509,7 +512,7 @@ mod tests {
             index: 2,
             term: 1,
             state: Bytes::from_static(b"state"),
-            object: Some(Bytes::from_static(b"object")),
+            content: Content::Block(Bytes::from_static(b"object")),
         };
         let mut bytes = Vec::new();
         write(&metadata, &snapshot, &mut bytes).unwrap();

@@ -174,6 +174,14 @@ impl IdempotencyKeys {
         });
     }
 
+    /// Returns what a loaded table has as well. Keys that expire together may have any order.
+    #[cfg(test)]
+    pub(super) fn normalized(&self) -> Self {
+        let mut this = Self { stored: None, ..self.clone() };
+        this.expirations.make_contiguous().sort();
+        this
+    }
+
     pub(super) fn load(from: Loading<'_>) -> Result<Self, RestoreError> {
         let (mut this, mut stored) = (Self::default(), BTreeMap::new());
         let records: Tracked<(String, IdempotencyKey), (u64, KeyedCall)> =

@@ -387,7 +387,7 @@ mod tests {
 
     fn last(snapshot: (u64, u64), records: Vec<Record>) -> Result<u64, ReplayError> {
         let (index, term) = snapshot;
-        let snapshot = Snapshot { index, term, state: Bytes::new(), object: None };
+        let snapshot = Snapshot { index, term, state: Bytes::new(), content: None.into() };
         Recovery::new(Recovered { snapshot, records }).map(|(recovery, _)| recovery.last_index())
     }
 

@@ -24,10 +24,11 @@
 //!
 //! `tests/golden` shows these cases message by message:
 //!
+//! - `checkpoint.txt`: a checkpoint, and a slow store
 //! - `snapshot_lagging_follower.txt`: a follower lags behind the log
-//! - `snapshot_sets.txt`: a checkpoint for a state with sets
-//! - `snapshot_fallback.txt`: no new checkpoint can be committed
 //! - `backup.txt`: a backup, and a cluster that starts from it
+//! - `version1_sets.txt`: a block for a state with sets
+//! - `version1_fallback.txt`: no new block can be committed
 
 mod checkpoints;
 mod digests;

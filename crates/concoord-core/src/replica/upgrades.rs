@@ -57,9 +57,10 @@
 //!
 //! `tests/golden` shows these cases message by message:
 //!
-//! - `upgrade.txt`: a call waits for an upgrade
+//! - `upgrade.txt`: calls continue during the migration, and wait in the pause
 //! - `upgrade_fails.txt`: the migration fails on one replica
 //! - `upgrade_leader_dies.txt`: the next leader decides
+//! - `version1_upgrade.txt`: the pause begins at once
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -21,7 +21,7 @@ use crate::world::clients::{ClientId, Submitted, object};
 
 const EXPECTED: [&str; 10] = [
     "call of a removed class refused",
-    "checkpoint",
+    "changes saved",
     "code loaded",
     "failover",
     "leader killed after the commit",

@@ -6,10 +6,9 @@ use concoord_protocol::view::View;
 use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, shuffled,
 };
-use crate::world::World;
 use crate::world::disk::End;
+use crate::world::{OLD, World};
 
-const OLD: Versions = Versions { min: Version(1), max: Version(1) };
 const NEW: Versions = Versions { min: Version(1), max: Version(2) };
 
 /// Returns stopped durable nodes that all have the same command.

@@ -15,6 +15,8 @@ fn busy(seed: u64, replicas: usize) -> World {
 }
 
 fn start(world: &mut World, replicas: usize) {
+    // Otherwise the digests of the stores may show the difference first.
+    world.snapshot_bytes = 1 << 30;
     cluster(world, replicas);
     for _ in 0..3 {
         world.add_client(20_000);

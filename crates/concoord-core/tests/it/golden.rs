@@ -18,11 +18,12 @@
 //! | `call a upgrade [fails_on=2]` | requests an upgrade |
 //! | `repeat a 1 [at=2]` | sends a copy of call 1 |
 //! | `admin 1 remove 2`, `admin 1 force-solo`, `backup 1` | requests to replica 1 |
-//! | `disk 2 stall`, `worker 2 stall` | delays a disk or a worker until `resume` |
+//! | `disk 2 stall`, `store 2 stall`, `worker 2 stall` | delays a log, a store or a worker until `resume` |
+//! | `migration 2 stall` | delays the end of a migration in the pause of an upgrade, until `resume` |
 //! | `worker 2 diverge` | changes the object of one replica |
 //! | `run 2s` | lets time pass |
 //! | `status` | prints the state of each replica |
-//! | `show digests` | also prints the messages of the divergence check |
+//! | `show digests` | also prints the messages of the divergence check, and the digests of stores |
 //! | `show all` | also prints heartbeats and other periodic messages |
 //!
 //! The options are those of [`Options`]. In the output, `1 -> 2` is a message from replica 1 to
@@ -34,6 +35,7 @@ mod describe;
 mod golden_counter;
 mod golden_disk;
 mod golden_network;
+mod golden_store;
 mod scripted_worker;
 mod users;
 
@@ -88,7 +90,7 @@ impl goldenscript::Runner for Script {
         };
         let default = match (command.name.as_str(), words.as_slice()) {
             ("run", [time]) => parse_time(time)?,
-            ("disk" | "worker", [_, "stall" | "diverge"]) => Duration::ZERO,
+            ("disk" | "store" | "worker" | "migration", [_, "stall" | "diverge"]) => Duration::ZERO,
             ("disconnect" | "partition" | "status" | "show", _) => Duration::ZERO,
             _ => COMMAND_TIME,
         };
@@ -160,6 +162,10 @@ impl Script {
             }
             ("backup", [node]) => cluster.backup(node.parse()?),
             ("disk", [node, state]) => cluster.stall_disk(node.parse()?, *state == "stall"),
+            ("store", [node, state]) => cluster.stall_store(node.parse()?, *state == "stall"),
+            ("migration", [node, state]) => {
+                cluster.stall_migration(node.parse()?, *state == "stall");
+            }
             ("worker", [node, "diverge"]) => cluster.diverge(node.parse()?),
             ("worker", [node, state]) => cluster.stall_worker(node.parse()?, *state == "stall"),
             ("show", ["digests"]) => cluster.shows_digests = true,

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::entry::Command;
 use concoord_core::peer::PeerMessage;
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica, WorkerAction};
+use concoord_core::replica::{Action, Config, Event, Hosting, Replica, SavedChanges, WorkerAction};
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{
     Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId,
 };
+use concoord_protocol::error::ExternalError;
 use concoord_protocol::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_HOSTED_READS_MAX, FORWARDED_WAITING_BYTES_MAX,
     HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
@@ -19,8 +20,10 @@ use concoord_protocol::limits::{
 };
 use concoord_protocol::message::{Answer, HostedCall, Request, SnapshotId, StepProgress, Welcome};
 use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
+use concoord_store::{NamedChanges, Tables};
 
 use crate::list::LIST;
+use crate::world::OLD;
 
 const TICK: Duration = Duration::from_millis(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +43,9 @@ struct Harness {
     drains: Vec<ConnectionId>,
     /// Calls that the worker was told to skip.
     skipped: Vec<u64>,
-    /// Snapshots that the worker was asked for, of the state as it is and at checkpoints.
+    /// Checkpoints for which the worker was asked to save its changes.
+    open_changes: Vec<u64>,
+    /// Blocks of version 1 that the worker was asked for, of the state as it is and at checkpoints.
     snapshots: Vec<SnapshotId>,
     checkpoints: Vec<SnapshotId>,
     /// Writes that are not persisted yet.
@@ -75,6 +80,7 @@ impl Harness {
             disconnected: vec![],
             drains: vec![],
             skipped: vec![],
+            open_changes: vec![],
             snapshots: vec![],
             checkpoints: vec![],
             persists: vec![],
@@ -136,6 +142,7 @@ impl Harness {
                 Action::Disconnect(connection) => self.disconnected.push(connection),
                 Action::Drain(connection) => self.drains.push(connection),
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
+                Action::Worker(WorkerAction::SaveChanges(number)) => self.open_changes.push(number),
                 Action::Worker(WorkerAction::Snapshot(id)) => self.snapshots.push(id),
                 Action::Worker(WorkerAction::Checkpoint(id, _)) => {
                     self.checkpoints.push(id);
@@ -246,6 +253,12 @@ fn config(durable: bool) -> Config {
         removes_durable: false,
         greeting: Duration::ZERO,
     }
+}
+
+/// Returns the same for a replica of release 2.0.
+fn old_config(durable: bool) -> Config {
+    let config = config(durable);
+    Config { member: Member { versions: OLD, ..config.member.clone() }, ..config }
 }
 
 fn hosting() -> Hosting {
@@ -608,11 +621,11 @@ fn recovered(persists: Vec<Persist>, snapshot: Option<Snapshot>) -> Recovered {
     Recovered { snapshot: snapshot.or(first).unwrap(), records }
 }
 
-/// The data of a replica that crashed. Its log contains a request for a checkpoint, followed by
+/// The data of a replica of version 1 that crashed. Its log contains a request for a checkpoint, followed by
 /// more entries than a replica keeps once they are committed. It had not learned that any of them
 /// were committed.
 fn crashed_before_checkpoint() -> Recovered {
-    let mut harness = Harness::wrap(Replica::new(config(true), hosting()));
+    let mut harness = Harness::wrap(Replica::new(old_config(true), hosting()));
     let mut persisted_data = harness.serve(1);
     for _ in 0..8 {
         harness.call(0, 1, "append", MIB / 5);
@@ -636,7 +649,7 @@ fn checkpoint_during_a_burst_precedes_the_remaining_log() {
     let before = crashed_before_checkpoint();
     let is_entry = |record: &Record| record.kind == RecordKind::Entry;
     let last = before.records.iter().rfind(|record| is_entry(record)).unwrap().index;
-    let replica = Replica::recover(config(true), hosting(), before.clone()).unwrap();
+    let replica = Replica::recover(old_config(true), hosting(), before.clone()).unwrap();
     let mut harness = Harness::wrap(replica);
     let mut persists = Vec::new();
     // A snapshot is under way. One tick later the replica no longer keeps the log for it.
@@ -655,7 +668,8 @@ fn checkpoint_during_a_burst_precedes_the_remaining_log() {
 
     let records = [before.records, recovered(persists, Some(saved.clone())).records].concat();
     let recovered = Recovered { snapshot: saved.clone(), records };
-    let mut harness = Harness::wrap(Replica::recover(config(true), hosting(), recovered).unwrap());
+    let mut harness =
+        Harness::wrap(Replica::recover(old_config(true), hosting(), recovered).unwrap());
     harness.serve(0);
     assert!(harness.replica.applied() >= last, "the entries after the snapshot were acknowledged");
 }
@@ -664,12 +678,12 @@ fn checkpoint_during_a_burst_precedes_the_remaining_log() {
 #[test]
 fn view_without_a_voter_is_refused_with_advice() {
     let mut found = crashed_before_checkpoint();
-    let mut view = View::first(ClusterId(1), config(true).member, ForkPoint::default());
+    let mut view = View::first(ClusterId(1), old_config(true).member, ForkPoint::default());
     (view.recovery_epoch, view.members[0].1) = (1, Role::Learner);
     let payload = postcard::to_stdvec(&view).unwrap().into();
     let index = found.snapshot.index;
     found.records.push(Record { kind: RecordKind::Alone, index, term: 9, payload });
-    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
+    let refused = Replica::recover(old_config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains("concoord rebuild"), "{refused}");
 }
 
@@ -685,7 +699,7 @@ fn malformed_entry_is_an_error() {
     {
         found.records.push(Record { kind, index, term: 9, payload });
     }
-    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
+    let refused = Replica::recover(old_config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains(&format!("entry {index} can't be decoded")), "{refused}");
 }
 
@@ -712,29 +726,43 @@ fn newcomer_is_added_once_it_answers_at_its_address() {
     assert_eq!(members(&harness), 2);
 }
 
+/// Answers the request to save the hosted objects, in either version. Returns whether there was one.
+fn save(harness: &mut Harness, result: Result<(), ExternalError>) -> bool {
+    if let Some(id) = harness.snapshots.pop() {
+        harness.step(Event::Snapshot(id, result.map(|()| Bytes::new())));
+    } else if let Some(number) = harness.open_changes.pop() {
+        let complete = |()| SavedChanges::Complete(Tables::new(), NamedChanges::default());
+        harness.step(Event::Changes(number, result.map_or_else(SavedChanges::Failed, complete)));
+    } else {
+        return false;
+    }
+    true
+}
+
 #[test]
 fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
-    let mut harness = Harness::new(1);
-    harness.step(Event::Request(ConnectionId(1), Request::Backup));
-    let mut attempts = Vec::new();
-    while attempts.len() < 8 {
-        if let Some(id) = harness.snapshots.pop() {
-            attempts.push(harness.now);
-            harness.step(Event::Snapshot(id, Err("a lambda".into())));
+    for config in [config(false), old_config(false)] {
+        let mut harness = Harness::wrap(Replica::new(config, hosting()));
+        harness.serve(1);
+        harness.step(Event::Request(ConnectionId(1), Request::Backup));
+        let mut attempts = Vec::new();
+        while attempts.len() < 8 {
+            if save(&mut harness, Err("a lambda".into())) {
+                attempts.push(harness.now);
+            }
+            harness.advance(TICK);
+            assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
         }
-        harness.advance(TICK);
-        assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
-    }
-    let pauses: Vec<u64> = attempts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect();
-    assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-    let status = harness.replica.status();
-    assert_eq!((status.ready, &*status.reason), (true, "the state can't be saved: a lambda"));
+        let pauses = Vec::from_iter(attempts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()));
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
+        let status = harness.replica.status();
+        assert_eq!((status.ready, &*status.reason), (true, "the state can't be saved: a lambda"));
 
-    // A backup does not wait for the pause, and its success ends the report.
-    harness.step(Event::Request(ConnectionId(1), Request::Backup));
-    let id = harness.snapshots.pop().expect("the worker is asked at once");
-    harness.step(Event::Snapshot(id, Ok(Bytes::new())));
-    assert_eq!(harness.replica.status().reason, "");
-    harness.advance(Duration::from_secs(40));
-    assert_eq!(harness.snapshots, []);
+        // A backup does not wait for the pause, and its success ends the report.
+        harness.step(Event::Request(ConnectionId(1), Request::Backup));
+        assert!(save(&mut harness, Ok(())), "the worker is asked at once");
+        assert_eq!(harness.replica.status().reason, "");
+        harness.advance(Duration::from_secs(40));
+        assert!(!save(&mut harness, Ok(())));
+    }
 }

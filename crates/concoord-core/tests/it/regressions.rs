@@ -4,14 +4,15 @@
 use bytes::Bytes;
 use concoord_protocol::call::{Call, SessionId};
 use concoord_protocol::limits::{
-    ARGUMENT_BYTES_MAX, CHECKPOINT_LOG_BYTES, CONNECTION_SESSIONS_MAX, FORWARDED_BYTES_MAX,
+    ARGUMENT_BYTES_MAX, CHECKPOINT_ENTRY_BYTES, CONNECTION_SESSIONS_MAX, FORWARDED_BYTES_MAX,
 };
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::version::Versions;
 use concoord_protocol::view::Role;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
-use crate::world::World;
 use crate::world::disk::End;
+use crate::world::{OLD, World};
 
 /// Adds a replica through a member, and waits until a member knows that the newcomer votes. Returns
 /// `None` if the newcomer knows it, too.
@@ -63,6 +64,9 @@ fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
     let received = |world: &World| world.counts().get("snapshot received").copied();
     for seed in 0..20 {
         let mut world = World::new(seed);
+        if seed % 2 == 1 {
+            world.release = OLD;
+        }
         lagging_quorum(&mut world);
         let before = received(&world);
         recover_and_check(&mut world);
@@ -92,19 +96,25 @@ pub(crate) fn lagging_quorum(world: &mut World) {
 
 /// A lagging replica may need all entries since the last checkpoint.
 #[test]
-fn state_with_sets_gets_a_new_checkpoint_after_a_long_log() {
-    let checkpoints = |world: &World| world.counts().get("checkpoint").copied();
-    let mut world = World::new(7);
-    (world.hosted, world.has_sets, world.padding) = (true, true, 200_000);
-    cluster(&mut world, 2);
-    world.run_for(SECOND);
-    let before = checkpoints(&world);
-    world.add_client(CHECKPOINT_LOG_BYTES / 200_000);
-    world.run_until(60 * SECOND, World::are_clients_done);
-    assert_eq!(checkpoints(&world), before, "the checkpoint came too early");
-    world.add_client(100);
-    world.run_until(60 * SECOND, |world| world.are_clients_done() && checkpoints(world) > before);
-    assert!(checkpoints(&world) > before, "{}", world.dump());
+fn state_gets_a_new_checkpoint_after_a_long_log() {
+    for (release, event, log_bytes) in [
+        (Versions::SUPPORTED, "changes saved", CHECKPOINT_ENTRY_BYTES),
+        (OLD, "block reloaded", 32 << 20),
+    ] {
+        let checkpoints = |world: &World| world.counts().get(event).copied();
+        let mut world = World::new(7);
+        (world.hosted, world.has_sets, world.padding) = (true, true, 200_000);
+        (world.release, world.snapshot_bytes) = (release, 1 << 30);
+        cluster(&mut world, 2);
+        world.run_for(SECOND);
+        let before = checkpoints(&world);
+        world.add_client(log_bytes / 200_000);
+        world.run_until(60 * SECOND, World::are_clients_done);
+        assert_eq!(checkpoints(&world), before, "the checkpoint came too early");
+        world.add_client(100);
+        world
+            .wait_for(60 * SECOND, |world| world.are_clients_done() && checkpoints(world) > before);
+    }
 }
 
 /// Many large calls arrive in one turn, at the leader and at a follower.

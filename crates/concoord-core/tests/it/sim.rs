@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::history::check;
 use crate::world::checks::Counts;
 use crate::world::disk::End;
-use crate::world::{Time, World};
+use crate::world::{OLD, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
@@ -66,8 +66,9 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
 }
 
 /// Events that must happen in every simulation.
-pub(crate) const ALWAYS: [&str; 14] = [
+pub(crate) const ALWAYS: [&str; 16] = [
     "call repeated",
+    "checkpoint stored",
     "client connection broken",
     "elected",
     "failover",
@@ -81,11 +82,13 @@ pub(crate) const ALWAYS: [&str; 14] = [
     "session expired",
     "snapshot received",
     "snapshot sent",
+    "stores compared",
 ];
 
 /// Additional events with disks.
-pub(crate) const DURABLE: [&str; 10] = [
+pub(crate) const DURABLE: [&str; 13] = [
     "answered after a majority persisted",
+    "crash during a checkpoint",
     "damage refused",
     "disk error",
     "disk full",
@@ -94,6 +97,8 @@ pub(crate) const DURABLE: [&str; 10] = [
     "power lost",
     "recovered",
     "snapshot saved",
+    "store failed",
+    "store full",
     "torn tail truncated",
 ];
 
@@ -108,6 +113,16 @@ const CHANGING: [&str; 5] = [
 
 pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
+}
+
+/// Lets some clusters stay at version 1, some raise it, and some workers fail at checkpoints.
+pub(crate) fn vary_checkpoints(world: &mut World) {
+    match world.random.below(6) {
+        0 => world.release = OLD,
+        1 | 2 => world.starts_at_version_1 = true,
+        _ => {}
+    }
+    world.failed_checkpoints_percent = [0, 5, 20][world.random.below(3) as usize];
 }
 
 /// Starts the first replica, then the others, and waits until all serve.
@@ -149,6 +164,10 @@ pub(crate) fn apply_faults(world: &mut World, count: Range<u64>, fault: impl Fn(
         let time = world.random.below(SECOND);
         world.run_for(time);
         fault(world);
+        if world.random.chance(20) {
+            let node = world.random.below(world.nodes() as u64) as usize;
+            world.request_backup(node);
+        }
     }
     if world.durable {
         restart_all(world);
@@ -158,6 +177,7 @@ pub(crate) fn apply_faults(world: &mut World, count: Range<u64>, fault: impl Fn(
 /// Ends all faults, lets all replicas recover, and checks the history of the clients.
 pub(crate) fn recover_and_check(world: &mut World) {
     world.heal();
+    world.failed_checkpoints_percent = 0;
     world.run_until(90 * SECOND, World::are_clients_done);
     assert!(world.are_clients_done(), "every call is answered in the end\n{}", world.dump());
     world.run_for(2 * SECOND);
@@ -187,6 +207,7 @@ fn calls_survive_faults() {
 pub(crate) fn survive_faults(seed: u64) -> World {
     let mut world = World::new(seed);
     let replicas = [1, 2, 2, 3, 3, 3, 4, 5][world.random.below(8) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     if world.random.chance(5) {
         // Large enough for the log to be truncated.
@@ -199,7 +220,8 @@ pub(crate) fn survive_faults(seed: u64) -> World {
 /// The same with an object in a worker, which takes time.
 #[test]
 fn calls_of_a_hosted_object_survive_faults() {
-    for_seeds("calls_of_a_hosted_object_survive_faults", &ALWAYS, hosted_faults);
+    let expected = all(&[&ALWAYS, &["block reloaded", "checkpoint incomplete", "version raised"]]);
+    for_seeds("calls_of_a_hosted_object_survive_faults", &expected, hosted_faults);
 }
 
 pub(crate) fn hosted_faults(seed: u64) -> World {
@@ -207,6 +229,7 @@ pub(crate) fn hosted_faults(seed: u64) -> World {
     world.hosted = true;
     world.has_sets = seed.is_multiple_of(2);
     let replicas = [1, 2, 3, 3, 4][world.random.below(5) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     if world.random.chance(50) {
         world.sends_poison = true;
@@ -219,7 +242,8 @@ pub(crate) fn hosted_faults(seed: u64) -> World {
 /// Replicas with disks may all die at once. Acknowledged calls are there when they are back.
 #[test]
 fn durable_calls_survive_faults() {
-    let expected = all(&[&ALWAYS, &DURABLE]);
+    let expected =
+        all(&[&ALWAYS, &DURABLE, &["backup sent", "checkpoint failed", "version raised"]]);
     for_seeds("durable_calls_survive_faults", &expected, durable_faults);
 }
 
@@ -230,6 +254,7 @@ pub(crate) fn durable_faults(seed: u64) -> World {
     world.has_sets = world.random.chance(50);
     world.snapshot_bytes = [2_000, 10_000, 1_000_000][world.random.below(3) as usize];
     let replicas = [1, 1, 2, 2, 3, 3, 3, 4, 5][world.random.below(9) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     add_clients(&mut world, 1..6, 20..170);
     apply_faults(&mut world, 8..24, durable_fault);
@@ -253,6 +278,7 @@ pub(crate) fn members_change(seed: u64) -> World {
     world.snapshot_bytes = [1_000, 5_000, 50_000][world.random.below(3) as usize];
     world.snapshot_time = [0, SECOND / 20, SECOND / 2][world.random.below(3) as usize];
     let replicas = 1 + world.random.below(3) as usize;
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     add_clients(&mut world, 1..5, 20..140);
     apply_faults(&mut world, 10..30, change);
@@ -330,6 +356,7 @@ pub(crate) fn lock_faults(seed: u64) -> World {
     world.no_deaths_while_cut = true;
     world.hosted = world.random.chance(30);
     let replicas = [1, 2, 3, 3, 3, 4][world.random.below(6) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     contend(&mut world, |world| fault(world, replicas));
     world
@@ -355,6 +382,7 @@ pub(crate) fn durable_lock_faults(seed: u64) -> World {
     world.durable = true;
     world.snapshot_bytes = [2_000, 10_000, 1_000_000][world.random.below(3) as usize];
     let replicas = [1, 2, 2, 3, 3, 3, 4][world.random.below(7) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     contend(&mut world, durable_fault);
     world
@@ -425,7 +453,8 @@ pub(crate) fn durable_fault(world: &mut World) {
             let end = any_end(world);
             if world.random.chance(60) {
                 // In the middle of a write, if there is one.
-                world.run_until(SECOND / 10, |world| world.is_writing(node) || !world.is_up(node));
+                let is_busy = *world.random.choose(&[World::is_writing, World::is_committing]);
+                world.run_until(SECOND / 10, |world| is_busy(world, node) || !world.is_up(node));
             }
             world.crash(node, end);
         }

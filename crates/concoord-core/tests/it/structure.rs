@@ -142,13 +142,13 @@ fn only_requests_and_snapshots_borrow_the_consensus_or_the_machine_mutably() {
 }
 
 #[test]
-fn components_change_the_machine_only_to_number_requests() {
+fn components_change_the_machine_only_to_number_requests_and_to_take_changes() {
     let sources = sources();
     let (_, machine) = sources.iter().find(|(path, _)| path == Path::new("machine.rs")).unwrap();
     let dense = machine.split_whitespace().collect::<String>();
     let mut changing: Vec<_> =
         dense.split("(&mutself").map(|it| it.rsplit("fn").next().unwrap()).collect();
-    changing.retain(|name| !["next_number", "hosted_read"].contains(name));
+    changing.retain(|name| !["next_number", "hosted_read", "checkpoint"].contains(name));
     assert!(changing.contains(&"replace_view"));
     for (path, code) in sources.iter().filter(|(path, _)| COMPONENTS.contains(&module(path))) {
         let code = code.split_whitespace().collect::<String>();

@@ -3,11 +3,15 @@
 
 use crate::sim::{
     SECOND, add_clients, apply_faults, change, cluster, for_seeds, recover_and_check,
+    vary_checkpoints,
 };
 use crate::world::World;
 
-const EXPECTED: [&str; 10] = [
-    "checkpoint",
+const EXPECTED: [&str; 14] = [
+    "block reloaded",
+    "checkpoint failed",
+    "checkpoint incomplete",
+    "checkpoint stored",
     "code loaded",
     "disk lost",
     "failover",
@@ -17,6 +21,7 @@ const EXPECTED: [&str; 10] = [
     "upgrade aborted after a failure",
     "upgrade committed",
     "upgrade timed out",
+    "version raised",
 ];
 
 #[test]
@@ -24,7 +29,7 @@ fn upgrades_take_effect_once_under_faults() {
     for_seeds("upgrades_take_effect_once_under_faults", &EXPECTED, upgrades);
 }
 
-fn upgrades(seed: u64) -> World {
+pub(crate) fn upgrades(seed: u64) -> World {
     let mut world = World::new(seed ^ 0xC0DE_0000);
     world.hosted = true;
     world.sends_upgrades = true;
@@ -37,6 +42,7 @@ fn upgrades(seed: u64) -> World {
     world.snapshot_time = [0, SECOND / 20][world.random.below(2) as usize];
     world.failed_migrations_percent = [0, 5, 20][world.random.below(3) as usize];
     let replicas = [1, 2, 3, 3, 3][world.random.below(5) as usize];
+    vary_checkpoints(&mut world);
     cluster(&mut world, replicas);
     if world.random.chance(30) {
         // Some calls crash all workers.

@@ -134,8 +134,11 @@ fn restart_two_with_backlog() -> World {
     (world.hosted, world.padding, world.durable) = (true, 400_000, true);
     (world.snapshot_bytes, world.sends_poison) = (usize::MAX / 4, true);
     cluster(&mut world, 2);
+    // Otherwise they would start from a checkpoint.
+    world.failed_checkpoints_percent = 100;
     flood(&mut world, 6);
     world.wait_for(300 * SECOND, World::are_clients_done);
+    world.failed_checkpoints_percent = 0;
     for node in 0..2 {
         world.crash(node, End::Killed);
     }

@@ -1,16 +1,20 @@
 //! A simulated cluster: replicas, their disks and network, and their clients run in one thread and
 //! in virtual time. One seed determines the whole run.
 
+mod backups;
 pub(crate) mod checks;
 mod client_connections;
 pub(crate) mod clients;
 pub(crate) mod disk;
+mod hosted_objects;
 mod inspect;
 mod list_clients;
 mod lock_clients;
 mod migrations;
 mod network;
 mod nodes;
+pub(crate) mod stores;
+mod worker_checkpoints;
 mod workers;
 
 use std::cmp::Reverse;
@@ -24,7 +28,7 @@ use concoord_core::replica::{Action, Event, Replica, StopReason};
 use concoord_protocol::address::Address;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::message::{Answer, Purpose, Request};
-use concoord_protocol::version::Versions;
+use concoord_protocol::version::{Version, Versions};
 use concoord_protocol::view::{ClusterId, Member, ReplicaId, Role};
 use concoord_test::Random;
 
@@ -35,8 +39,12 @@ use self::disk::{Disk, End};
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
+use self::stores::Damage;
 use self::workers::Worker;
 use crate::history::Operation;
+
+/// The protocol versions of release 2.0.
+pub(crate) const OLD: Versions = Versions { min: Version::V1, max: Version::V1 };
 
 /// Microseconds.
 pub(crate) type Time = u64;
@@ -69,6 +77,8 @@ enum SimEvent {
     /// The disk has finished the current write.
     Synced(usize, u64),
     Saved(usize, u64),
+    /// The thread of the store makes progress.
+    Store(usize, u64),
     DiskFails(usize, u64),
 }
 
@@ -128,12 +138,24 @@ pub(crate) struct World {
     pub(crate) reorders_messages: bool,
     /// Whether the list runs in a worker of each replica.
     pub(crate) hosted: bool,
-    /// Whether the state contains sets. Then the log determines where snapshots are made.
+    /// Whether the state contains sets. Then the log determines where snapshots are made, also in
+    /// version 1.
     pub(crate) has_sets: bool,
     /// Whether replicas persist their log.
     pub(crate) durable: bool,
-    /// Bytes of log after which a replica writes a new snapshot.
+    /// Bytes of log after which a replica saves its state.
     pub(crate) snapshot_bytes: usize,
+    /// The protocol versions of the release on new nodes.
+    pub(crate) release: Versions,
+    /// Whether the first process of the first node is of release 2.0. The version is raised when it
+    /// has gone.
+    pub(crate) starts_at_version_1: bool,
+    /// The share of checkpoints that a worker does not complete.
+    pub(crate) failed_checkpoints_percent: u64,
+    /// What a test has done to a store.
+    damage: Option<Damage>,
+    /// Whether a worker has run a call that crashes those in `crash_on_poison`.
+    has_run_poison: bool,
     /// Nodes that run as witnesses.
     pub(crate) witnesses: BTreeSet<usize>,
     /// Nodes whose worker crashes when a negative item is appended.
@@ -175,6 +197,8 @@ pub(crate) struct World {
     pub(crate) cut_links_refuse: bool,
     /// Answers to connections that a test opened itself.
     answers: Vec<(u64, Answer)>,
+    /// The connections that wait for a backup, each with the length of the list that clients had seen.
+    backups: BTreeMap<ConnectionId, usize>,
     /// Log messages, with the node that logged them.
     pub(crate) notes: Vec<(usize, tracing::Level, String)>,
     /// How long a snapshot takes on its own connection; 0: as long as any message.
@@ -214,6 +238,11 @@ impl World {
             has_sets: false,
             durable: false,
             snapshot_bytes: 20_000,
+            release: Versions::SUPPORTED,
+            starts_at_version_1: false,
+            failed_checkpoints_percent: 0,
+            damage: None,
+            has_run_poison: false,
             witnesses: BTreeSet::new(),
             crash_on_poison: BTreeSet::new(),
             appends_to_skip: BTreeMap::new(),
@@ -236,6 +265,7 @@ impl World {
             refused_is_dead: false,
             cut_links_refuse: false,
             answers: Vec::new(),
+            backups: BTreeMap::new(),
             notes: Vec::new(),
         }
     }
@@ -309,6 +339,8 @@ impl World {
                     for event in waiting {
                         self.nodes[node].replica.as_mut().unwrap().step(event);
                     }
+                    self.maintain_store(node);
+                    self.advance_migration(node);
                     self.step_replica(node, Event::Tick);
                 }
             }
@@ -329,7 +361,7 @@ impl World {
             SimEvent::ToReplica(connection, event) => self.serve_connection(connection, event),
             SimEvent::ToClient(client, event) => self.step_client(client, event),
             SimEvent::LockTimer(client) => self.run_lock_client(client),
-            SimEvent::Work(node, incarnation) if self.nodes[node].incarnation == incarnation => {
+            SimEvent::Work(node, incarnation) if self.is_current(node, incarnation) => {
                 self.run_worker(node);
             }
             SimEvent::Synced(node, incarnation) if self.is_current(node, incarnation) => {
@@ -338,6 +370,9 @@ impl World {
             SimEvent::Saved(node, incarnation) if self.is_current(node, incarnation) => {
                 self.saved(node);
             }
+            SimEvent::Store(node, incarnation) if self.is_current(node, incarnation) => {
+                self.run_store(node);
+            }
             SimEvent::DiskFails(node, incarnation) if self.is_current(node, incarnation) => {
                 self.disk_failed(node);
             }
@@ -345,6 +380,7 @@ impl World {
             | SimEvent::Work(..)
             | SimEvent::Synced(..)
             | SimEvent::Saved(..)
+            | SimEvent::Store(..)
             | SimEvent::DiskFails(..)
             | SimEvent::Dial(..)
             | SimEvent::Input(..) => {}
@@ -443,7 +479,10 @@ impl World {
             }
             Action::Persist(persist) => self.persist(node, persist),
             Action::Save(snapshot) => self.save(node, &snapshot),
-            Action::Backup(..) => unreachable!("no client here requests a backup"),
+            Action::Store(action) => self.ask_store(node, action),
+            Action::Backup(connection, _, snapshot) => {
+                self.check_backup(node, connection, snapshot)
+            }
             Action::Note(level, text) => {
                 self.trace(node, || text.clone());
                 self.notes.push((node, level, text));

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use concoord_protocol::call::IdempotencyKey;
 use concoord_protocol::classes::{ClassChanges, ClassList};
+use concoord_protocol::message::Query;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::value::Exception;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,12 @@ impl Harness {
         self.call_with(3, self.index, &ObjectName::default(), method, arguments.positional);
     }
 
+    /// Begins the pause of the pending upgrade, as the leader does when all replicas have migrated.
+    pub(super) fn pause(&mut self) {
+        let id = self.machine.pending_upgrade().expect("the request was accepted").id;
+        self.apply(Command::PauseForUpgrade(id));
+    }
+
     fn decide(&mut self, result: Result<(), UpgradeError>) {
         let id = self.machine.pending_upgrade().expect("the request was accepted").id;
         self.apply(Command::EndUpgrade(id, result));
@@ -80,6 +87,7 @@ impl Harness {
 
     fn change(&mut self, classes: &[&str], changes: ClassChanges) {
         self.request(classes, changes);
+        self.pause();
         self.decide(Ok(()));
         assert_eq!(self.replies().last().unwrap().2, returned(Value::None));
     }
@@ -99,11 +107,17 @@ impl Harness {
         self.effects.iter().filter_map(step).collect()
     }
 
-    fn class_list(&self) -> ClassList {
+    fn class_list(&mut self) -> ClassList {
         let method = Operation::ListClasses.method().into();
         let read = Call { session: SessionId(1), method, ..Call::default() };
-        let Some(Outcome::Returned(bytes)) = self.machine.read(&read) else { panic!("no list") };
-        ClassList::from_value(&Value::decode(&bytes).unwrap()).unwrap()
+        if let Some(Outcome::Returned(bytes)) = self.machine.read(&read) {
+            return ClassList::from_value(&Value::decode(&bytes).unwrap()).unwrap();
+        }
+        // The worker adds the numbers of its objects.
+        let step = self.machine.hosted_read(read).step;
+        let HostedStep::Query(_, query) = step else { panic!("{step:?} is no query") };
+        let Query::Classes(list) = *query else { panic!("{query:?} is no list") };
+        list
     }
 }
 
@@ -121,6 +135,7 @@ fn cluster_without_worker_gains_a_class_and_loses_it_again() {
     harness.change(&[], removing("a.New", true));
     assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.New".into()), HostedStep::Wake]);
     harness.request(&[], ClassChanges::default());
+    harness.pause();
     harness.apply(Command::Close(SessionId(2)));
     harness.decide(Ok(()));
     assert!(!harness.machine.has_worker() && harness.steps().is_empty());
@@ -130,9 +145,11 @@ fn cluster_without_worker_gains_a_class_and_loses_it_again() {
 #[test]
 fn renamed_class_keeps_its_objects_its_deferred_calls_and_its_old_names() {
     let mut harness = Harness::of(hosting);
-    harness.call(1, 1, &object("a.First", "x"), "work");
+    harness.call(1, 1, &object("a.First", "x"), Operation::Watch.method());
     let id = harness.machine.state.find(&object("a.First", "x"));
+    assert!(id.is_some(), "the machine has the names of watched objects");
     harness.request(&["b.One", "a.Second"], renaming("a.First", "b.One"));
+    harness.pause();
     harness.call(1, 2, &object("a.First", "x"), "work");
     harness.decide(Ok(()));
     assert_eq!(harness.steps()[0].object(), Some(&object("b.One", "x")));
@@ -144,7 +161,7 @@ fn renamed_class_keeps_its_objects_its_deferred_calls_and_its_old_names() {
         assert_eq!(harness.machine.state.find(&object(class, "x")), id);
     }
     let ClassList { classes, default_class, .. } = harness.class_list();
-    assert_eq!((default_class.as_str(), classes[0].objects), ("c.Uno", 2));
+    assert_eq!(default_class, "c.Uno");
     assert_eq!(classes[0].former_names, ["a.First", "b.One"]);
 
     // The command may be repeated, and undone.
@@ -173,24 +190,29 @@ fn idempotency_key_holds_across_a_rename() {
     assert_eq!(harness.replies()[0].2, Outcome::Refused(Refusal::Repeated));
 }
 
+/// The migration checks the same for a hosted class.
 #[test]
 fn class_with_objects_is_removed_only_on_request() {
-    let mut harness = Harness::of(hosting);
-    let has_one = UpgradeError::HasObjects("a.Second".into(), 1);
+    let mut harness = Harness::of(with_tally);
+    harness.change(&[], embedding(tally(1)));
+    let has_one = UpgradeError::HasObjects("a.Tally".into(), 1);
     // An object that appears during the upgrade counts, too.
-    harness.request(&["a.First"], removing("a.Second", false));
-    harness.call(1, 1, &object("a.Second", "x"), "work");
+    harness.request(&[], removing("a.Tally", false));
+    harness.call(1, 1, &object("a.Tally", "x"), "add");
     harness.decide(Ok(()));
     harness.assert_refused(&has_one);
-    assert!(matches!(harness.steps()[..], [HostedStep::Call(_), HostedStep::Wake]));
-    harness.request(&["a.First"], removing("a.Second", false));
+    harness.request(&[], removing("a.Tally", false));
     harness.assert_refused(&has_one);
+}
 
-    // A watcher and a deferred call learn that the class has gone.
+#[test]
+fn watcher_and_deferred_call_learn_that_their_class_has_gone() {
+    let mut harness = Harness::of(hosting);
     let watch = Operation::Watch.method();
     harness.call(2, 1, &object("a.Second", "w"), watch);
     harness.call_with(2, 2, &object("a.Second", "w"), watch, vec![Value::Int(1000)]);
     harness.request(&["a.First"], removing("a.Second", true));
+    harness.pause();
     harness.call(1, 2, &object("a.Second", "y"), "work");
     harness.decide(Ok(()));
     assert!(matches!(
@@ -266,14 +288,16 @@ fn version_1_changes_no_class_and_keeps_its_default_object() {
     harness.apply(Command::Cancel(CallId { session: SessionId(1), sequence: 2 }));
     harness.apply(Command::Close(SessionId(2)));
     harness.apply(Command::Wake);
-    let (decoded, _) = State::decode(&harness.machine.capture().encode(), "").unwrap();
+    let decoded = CapturedState::decode(&harness.machine.capture().encode(), "").unwrap().state;
     assert_eq!(decoded.upgrade.as_ref().unwrap().deferred.len(), 6);
-    assert_eq!(decoded, harness.machine.state);
+    let idempotency_keys = harness.machine.state.idempotency_keys.normalized();
+    assert_eq!(decoded, State { idempotency_keys, ..harness.machine.state.clone() });
 
     harness.decide(Ok(()));
     harness.machine.state.view.version = Version::V2;
     harness.call(1, 6, &ObjectName::default(), Operation::Remove.method());
-    assert_eq!(harness.steps(), [HostedStep::Remove(object("a.First", ""))]);
+    let [step @ HostedStep::Delete(_)] = &harness.steps()[..] else { panic!("it stays") };
+    assert_eq!(step.object(), Some(&object("a.First", "")));
 }
 
 #[test]
@@ -292,7 +316,7 @@ fn embedded_class_has_only_the_methods_that_the_cluster_knows() {
     assert_eq!(harness.class_list().registered, []);
 
     let state = harness.machine.capture().encode();
-    let restored = machine().restore(&Snapshot { index: 9, term: 1, state, object: None });
+    let restored = machine().restore(&whole(9, state));
     assert_eq!(restored, Err(MissingClass::Class("a.Tally".into()).into()));
 
     harness.change(&[], removing("a.Tally", true));

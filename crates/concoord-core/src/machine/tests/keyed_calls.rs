@@ -57,7 +57,7 @@ fn key_is_deleted_after_its_lifetime() {
     assert_eq!(harness.reply_to(keyed(2, 1, "a", "increment_and_get")), REPEATED);
     harness.time += 1;
     harness.apply(Command::Wake);
-    assert_eq!(harness.machine.state.idempotency_keys, Default::default());
+    assert_eq!(harness.machine.state.idempotency_keys.normalized(), Default::default());
     assert_eq!(harness.reply_to(keyed(2, 2, "a", "increment_and_get")), returned(2));
 }
 

@@ -3,6 +3,7 @@
 mod catalog_changes;
 mod keyed_calls;
 mod large_results;
+mod loaded_machines;
 mod lost_steps;
 mod spellings;
 
@@ -18,10 +19,11 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::view::{Cause, ClusterId, Member, ReplicaId};
 
+use self::loaded_machines::{Saved, assert_same};
 use super::*;
 
 /// A machine, and the effects of the last entry. After each entry it is compared with a copy that
-/// starts from a snapshot.
+/// starts from a snapshot, and with one that starts from a checkpoint.
 struct Harness {
     make: fn() -> Machine,
     machine: Machine,
@@ -29,6 +31,7 @@ struct Harness {
     term: u64,
     time: u64,
     effects: Vec<Effect>,
+    saved: Saved,
 }
 
 const LOCK: &str = builtin::lock::CLASS;
@@ -64,8 +67,15 @@ impl Harness {
     }
 
     fn of(make: fn() -> Machine) -> Self {
-        let mut harness =
-            Self { make, machine: make(), index: 0, term: 0, time: 0, effects: Vec::new() };
+        let mut harness = Self {
+            make,
+            machine: make(),
+            index: 0,
+            term: 0,
+            time: 0,
+            effects: Vec::new(),
+            saved: Saved::default(),
+        };
         for session in 1..=3 {
             harness.apply(Command::Open(ReplicaId(1), ConnectionId(session), Origin::default()));
         }
@@ -86,11 +96,15 @@ impl Harness {
     }
 
     /// A replica that starts from a snapshot at this entry must have the same state.
-    fn check_snapshot(&self) {
+    fn check_snapshot(&mut self) {
+        if self.machine.state.has_store() {
+            let checkpoint = self.machine.checkpoint(self.index);
+            self.saved.commit(self.index, checkpoint);
+            assert_same(&self.machine, &self.saved.load((self.make)()));
+        }
         let state = self.machine.capture().encode();
         let mut other = (self.make)();
-        let snapshot = Snapshot { index: self.index, term: 1, state: state.clone(), object: None };
-        assert_eq!(other.restore(&snapshot), Ok(None));
+        assert_eq!(other.restore(&whole(self.index, state.clone())), Ok(()));
         assert_eq!(other.capture().encode(), state);
         // The digest is 0 while the worker has unfinished calls.
         let digest = self.machine.digest();
@@ -108,7 +122,7 @@ impl Harness {
 
     /// The worker has finished something. Returns the reply to a client.
     fn done(&mut self, done: StepProgress) -> Option<(u64, u64, Outcome)> {
-        let done = self.machine.done(done, None);
+        let done = self.machine.done(&done, |_| {});
         let Some((_, Some(Effect::Replied(call, outcome)))) = done else { return None };
         Some((call.session.0, call.sequence, outcome))
     }
@@ -152,6 +166,11 @@ impl Harness {
         };
         self.effects.iter().filter_map(parked).collect()
     }
+}
+
+/// Returns the snapshot of a state that has no records.
+fn whole(index: u64, state: Bytes) -> Snapshot {
+    Snapshot { index, term: 1, state, content: Content::Nothing }
 }
 
 fn lock(name: &str) -> ObjectName {
@@ -719,7 +738,7 @@ fn snapshot_with_an_invalid_view_is_an_error() {
         let mut sender = machine();
         sender.state.view = view;
         let state = sender.capture().encode();
-        assert!(machine().restore(&Snapshot { index: 1, term: 1, state, object: None }).is_err());
+        assert!(machine().restore(&whole(1, state)).is_err());
     }
 }
 
@@ -741,12 +760,13 @@ fn read_in_the_log_does_not_create_a_watched_object() {
 }
 
 impl Harness {
-    /// Requests an upgrade in session 2.
+    /// Requests an upgrade in session 2, and begins its pause.
     fn begin_upgrade(&mut self) {
         let fingerprint = Fingerprint::new([("a.py".into(), "new".into())].into()).unwrap();
         let code = Code { fingerprint, ..Code::clone(self.machine.code()) };
         let arguments = UpgradeRequest::of(code, Duration::MAX).to_arguments().positional;
         self.call_with(2, 1, &ObjectName::default(), Operation::Upgrade.method(), arguments);
+        self.pause();
     }
 }
 

@@ -33,7 +33,7 @@ impl Cluster {
         let (index, state) = (harness.index, harness.machine.capture().encode());
         let mut restored = Harness { index, ..Harness::new() };
         restored.machine = machine();
-        restored.machine.restore(&Snapshot { index, term: 1, state, object: None }).unwrap();
+        restored.machine.restore(&whole(index, state)).unwrap();
         let positional: Vec<_> = arguments.iter().copied().cloned().collect();
         for each in [&mut *harness, &mut restored] {
             each.call_with(1, index, object, method, positional.clone());

@@ -11,6 +11,7 @@ use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::Purpose;
+use concoord_protocol::version::Versions;
 use concoord_protocol::view::{Member, Process, ReplicaId, Role, View};
 
 use super::describe::Printed;
@@ -18,6 +19,8 @@ use super::golden_counter::{COUNTER, Counter};
 use super::golden_disk::Disk;
 use super::scripted_worker::Worker;
 use super::users::Users;
+use crate::transfer;
+use crate::world::OLD;
 
 const TICK: Duration = Duration::from_millis(10);
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
@@ -37,10 +40,12 @@ pub(super) struct Options {
     witness: bool,
     /// Whether the kernel reports the death of a process to the other replicas.
     same_host: bool,
-    /// Whether durable replicas write a snapshot after a few entries, which then replaces them.
+    /// Whether replicas save their state after a few entries, which it then replaces.
     short_log: bool,
     /// Whether a new cluster starts from the last backup.
     restore: bool,
+    /// Whether the replicas support only protocol version 1.
+    version_1: bool,
 }
 
 impl Options {
@@ -54,6 +59,7 @@ impl Options {
                 "witness" => options.witness = true,
                 "same-host" => options.same_host = true,
                 "short-log" => options.short_log = true,
+                "version-1" => options.version_1 = true,
                 "restore" => options.restore = true,
                 _ => return Err(format!("unknown option {word}")),
             }
@@ -78,6 +84,7 @@ pub(super) enum Step {
     Deliver(usize, u64, Box<PeerMessage>),
     Dial(Address, Purpose),
     Synced,
+    Store,
     Work,
 }
 
@@ -202,6 +209,7 @@ impl Cluster {
             }
         };
         node.id = Some(id);
+        let restore = restore.map(|it| transfer::copy(it, &node.disk.thread.store).unwrap());
         (node.worker, node.counter) = (Worker::default(), Counter::default());
         (node.leads, node.committed, node.view) = (false, 0, None);
         let hosting = if node.is_witness {
@@ -214,7 +222,8 @@ impl Cluster {
         };
         let process = Some(process(options, at, node.processes));
         let (durable, witness) = (options.durable, node.is_witness);
-        let member = Member { process, durable, witness, ..Member::new(id, address) };
+        let versions = if options.version_1 { OLD } else { Versions::SUPPORTED };
+        let member = Member { process, durable, witness, versions, ..Member::new(id, address) };
         let config = Config {
             member,
             bootstrap,
@@ -314,6 +323,7 @@ impl Cluster {
                 Step::Deliver(from, stream, message) => self.deliver(from, at, stream, *message),
                 Step::Dial(address, purpose) => self.connect(at, address, purpose),
                 Step::Synced => self.synced(at),
+                Step::Store => self.run_store(at),
                 Step::Work => self.work(at),
             }
         }
@@ -345,6 +355,7 @@ impl Cluster {
             Action::Contacts(_) => self.dial(at),
             Action::Persist(persist) => self.persist(at, persist),
             Action::Save(snapshot) => self.save(at, snapshot),
+            Action::Store(action) => self.ask_store(at, action),
             Action::Worker(action) => self.ask_worker(at, action),
             Action::WatchProcess(id, process) => {
                 let is_running = self.running().into_iter().any(|other| {

@@ -31,8 +31,15 @@ impl Printed {
             let is_new = is_new(&mut self.commit, commit.unwrap_or_default());
             return !is_new && !text.contains('[');
         }
-        let repeated =
-            ["CallCrashed", "Prepared", "CallRan", "Ask", "Digest", "RequestPreVote term"];
+        let repeated = [
+            "CallCrashed",
+            "Migrated",
+            "Prepared",
+            "CallRan",
+            "Ask",
+            "Digest",
+            "RequestPreVote term",
+        ];
         if repeated.iter().any(|report| text.starts_with(report)) {
             return !self.reports.insert(format!("{text}{fate}"));
         }
@@ -60,6 +67,11 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         }
         PeerMessage::Admin(request) => format!("Admin [{}]", describe_request(request.clone())),
         PeerMessage::AdminRefused(_, reason) => format!("AdminRefused: {reason}"),
+        PeerMessage::Migrated(_, Ok(())) => "Migrated".into(),
+        PeerMessage::Migrated(_, Err(reason)) => format!("Migrated, failed: {reason}"),
+        PeerMessage::StoreDigest((index, _), digest) => {
+            format!("StoreDigest {:04x} at {index}", digest & 0xffff)
+        }
         PeerMessage::Prepared(_, Ok(())) => "Prepared".into(),
         PeerMessage::Prepared(_, Err(reason)) => format!("Prepared, failed: {reason}"),
         PeerMessage::Unhealthy(problem) => format!("Unhealthy {problem:?}"),

@@ -6,6 +6,7 @@ use concoord_core::format::durable::{Persist, Record, Recovered, Snapshot};
 use concoord_core::replica::Event;
 
 use super::cluster::{Cluster, Step};
+use super::golden_store::StoreThread;
 
 /// The disk of one node. A crash loses everything that is not persisted.
 #[derive(Default)]
@@ -14,6 +15,8 @@ pub(super) struct Disk {
     records: Vec<Record>,
     queue: VecDeque<Write>,
     is_stalled: bool,
+    /// A replica that is not durable has a store, too.
+    pub(super) thread: StoreThread,
 }
 
 enum Write {
@@ -25,8 +28,10 @@ impl Disk {
     /// Returns the data that a restarted replica finds.
     pub(super) fn recover(&mut self) -> Option<Recovered> {
         self.queue.clear();
-        let (snapshot, records) = (self.snapshot.clone()?, self.records.clone());
-        Some(Recovered { snapshot, records })
+        self.thread.queue.clear();
+        let head = self.thread.store.head().unwrap().map(Snapshot::from);
+        let snapshot = head.or_else(|| self.snapshot.clone())?;
+        Some(Recovered { snapshot, records: self.records.clone() })
     }
 }
 
@@ -61,6 +66,9 @@ impl Cluster {
         let Some(write) = disk.queue.pop_front() else { return };
         let event = match write {
             Write::Log(Persist { number, snapshot, records }) => {
+                if let Some(checkpoint) = snapshot.as_ref().and_then(Snapshot::as_checkpoint) {
+                    disk.thread.store.commit(&checkpoint).unwrap();
+                }
                 disk.snapshot = snapshot.or_else(|| disk.snapshot.take());
                 disk.records.extend(records);
                 Event::Persisted(number)

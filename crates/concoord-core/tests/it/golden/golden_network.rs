@@ -12,6 +12,7 @@ use concoord_protocol::view::ReplicaId;
 
 use super::cluster::{Cluster, LATENCY, Step};
 use super::describe::describe;
+use crate::transfer;
 
 const REDIAL: Duration = Duration::from_millis(100);
 
@@ -25,7 +26,9 @@ impl Cluster {
             None if self.cut.contains(&(from, to)) => " (lost)",
             None => " (not connected)",
         };
-        let is_hidden = matches!(message, PeerMessage::Divergence(..)) && !self.shows_digests;
+        let is_hidden =
+            matches!(message, PeerMessage::Divergence(..) | PeerMessage::StoreDigest(..))
+                && !self.shows_digests;
         if let Some(text) = describe(&message).filter(|_| !is_hidden)
             && (!self.printed.entry((from, to)).or_default().is_noise(&text, fate)
                 || self.shows_all)
@@ -43,9 +46,16 @@ impl Cluster {
         }
     }
 
-    pub(super) fn deliver(&mut self, from: usize, to: usize, stream: u64, message: PeerMessage) {
+    pub(super) fn deliver(
+        &mut self,
+        from: usize,
+        to: usize,
+        stream: u64,
+        mut message: PeerMessage,
+    ) {
         if self.streams.get(&(from, to)) == Some(&stream) {
             let id = self.id(from);
+            transfer::receive(&mut message, &self.node(to).disk.thread.store).unwrap();
             self.step(to, Event::Message(id, message));
         }
     }

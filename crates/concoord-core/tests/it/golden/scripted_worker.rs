@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
-use concoord_core::replica::{CodeAction, Event, WorkerAction};
+use concoord_core::replica::{CodeAction, Event, SavedChanges, WorkerAction};
 use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::code::UpgradeId;
 use concoord_protocol::message::{HostedCall, StepProgress};
 use concoord_protocol::value::{Arguments, Value};
+use concoord_store::{NamedChanges, Table};
 
 use super::cluster::{Cluster, Step};
-use super::golden_counter::Counter;
+use super::golden_counter::{COUNTER, Counter};
 use crate::list::version;
 
 #[derive(Default)]
@@ -18,7 +20,17 @@ pub(super) struct Worker {
     is_stalled: bool,
     /// The call that crashes each new process.
     crashing_call: Option<u64>,
+    /// The counter is its only record.
+    table: Table,
+    /// The last entry that has changed the counter, if no checkpoint has followed.
+    changed: Option<u64>,
+    /// The upgrade whose migration has succeeded in the background.
+    migrated: Option<UpgradeId>,
+    is_migration_stalled: bool,
 }
+
+/// The key of the counter.
+const KEY: &[u8] = b"o";
 
 impl Cluster {
     pub(super) fn ask_worker(&mut self, node: usize, action: WorkerAction) {
@@ -33,7 +45,7 @@ impl Cluster {
                     }
                 }
             }
-            WorkerAction::Restore(_) => {
+            WorkerAction::Restore(_) | WorkerAction::Open(_) => {
                 worker.crashing_call = None;
                 worker.queue.retain(|request| matches!(request, WorkerAction::Read { .. }));
             }
@@ -47,8 +59,13 @@ impl Cluster {
     pub(super) fn work(&mut self, node: usize) {
         let has_sets = self.options.sets;
         let mut counter = self.node(node).counter.clone();
+        let store = self.node(node).disk.thread.store.clone();
         let worker = &mut self.node(node).worker;
-        if worker.is_stalled || worker.crashing_call.is_some() {
+        let finishes = worker.queue.front() == Some(&WorkerAction::Code(CodeAction::Finish));
+        if worker.is_stalled
+            || worker.crashing_call.is_some()
+            || finishes && worker.is_migration_stalled
+        {
             return;
         }
         let Some(request) = worker.queue.pop_front() else { return };
@@ -69,6 +86,9 @@ impl Cluster {
                             self.step(node, Event::Done(done, None));
                         }
                         return self.step(node, Event::CallCrashed(call.number));
+                    }
+                    if call.step.call().is_some() {
+                        worker.changed = Some(index);
                     }
                     done.push(StepProgress::Ended(call.number, run(counter.clone(), &call)));
                 }
@@ -96,6 +116,24 @@ impl Cluster {
                 counter.restore(&state).unwrap();
                 Event::Restored(Ok(()))
             }
+            WorkerAction::Open(mut tables) => {
+                (worker.table, worker.changed) =
+                    (tables.remove(&COUNTER.class).unwrap_or_default(), None);
+                let record = store.reader().unwrap().get(&worker.table, KEY).unwrap();
+                counter.restore(&record.map_or(vec![0; 8].into(), |it| it.value)).unwrap();
+                Event::Restored(Ok(()))
+            }
+            WorkerAction::SaveChanges(number) => {
+                let tables = [(COUNTER.class.clone(), worker.table.clone())].into();
+                let mut changes = NamedChanges::default();
+                if let Some(index) = worker.changed.take() {
+                    changes.of(&COUNTER.class).put(KEY, index, counter.snapshot());
+                    self.print(format_args!("the worker of {node} hands over the changed counter"));
+                }
+                Event::Changes(number, SavedChanges::Complete(tables, changes))
+            }
+            // This worker keeps no records in memory.
+            WorkerAction::Stored(_) => return self.work(node),
             WorkerAction::Code(action) => self.change_code(node, action),
             WorkerAction::Skip(number) => {
                 let skipped = Outcome::Refused(Refusal::ObjectCrashed);
@@ -111,10 +149,20 @@ impl Cluster {
     fn change_code(&mut self, node: usize, action: CodeAction) -> Event {
         let (text, event) = match action {
             CodeAction::Load(..) => ("loads the cluster's code", Event::Restored(Ok(()))),
-            CodeAction::Prepare(migration, _) if version(&migration.code) == node as i64 => {
+            CodeAction::Prepare(migration) | CodeAction::Migrate(migration)
+                if version(&migration.code) == node as i64 =>
+            {
                 ("fails to migrate", Event::Prepared(migration.id, Err("KeyError".into())))
             }
-            CodeAction::Prepare(migration, _) => {
+            CodeAction::Migrate(migration) => {
+                self.node(node).worker.migrated = Some(migration.id);
+                ("migrates its stored objects", Event::Migrated(migration.id, Ok(())))
+            }
+            CodeAction::Finish => {
+                let id = self.node(node).worker.migrated.take().unwrap();
+                ("migrates the objects that have changed since", Event::Prepared(id, Ok(())))
+            }
+            CodeAction::Prepare(migration) => {
                 ("migrates a copy of its objects", Event::Prepared(migration.id, Ok(())))
             }
             CodeAction::Commit(_) => ("switches to the new worker", Event::WorkerAvailable(Ok(()))),
@@ -126,6 +174,11 @@ impl Cluster {
 
     pub(super) fn stall_worker(&mut self, node: usize, is_stalled: bool) {
         self.node(node).worker.is_stalled = is_stalled;
+        self.schedule(node, Step::Work);
+    }
+
+    pub(super) fn stall_migration(&mut self, node: usize, is_stalled: bool) {
+        self.node(node).worker.is_migration_stalled = is_stalled;
         self.schedule(node, Step::Work);
     }
 

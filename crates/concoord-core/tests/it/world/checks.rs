@@ -6,6 +6,7 @@ use concoord_core::replica::{Action, Replica};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
 use concoord_protocol::view::{ClusterId, ReplicaId, View};
+use concoord_store::Summaries;
 
 use super::World;
 
@@ -23,6 +24,8 @@ pub(super) struct Checks {
     leaders: BTreeMap<(ClusterId, u64), ReplicaId>,
     last_leader: Option<ReplicaId>,
     digests: BTreeMap<(ClusterId, u64), (u64, usize)>,
+    /// The digest of the store at each checkpoint, and the node that had it first.
+    stores: BTreeMap<(ClusterId, (u64, u64)), (u64, usize)>,
     nodes: BTreeMap<(usize, u64), LastSeen>,
 }
 
@@ -70,6 +73,12 @@ impl World {
             }
             Action::Restart(..) => self.record("rejoined with a new id"),
             Action::Stop(Ok(_)) => self.record("left"),
+            Action::Note(_, text)
+                if text.starts_with("the store has other") || text.starts_with("the stores of") =>
+            {
+                self.record("different store found");
+                assert!(self.may_stores_differ(), "node {node} logs: {text}");
+            }
             Action::Note(_, text) if text.contains("continues alone") => {
                 self.record("continued alone");
             }
@@ -162,6 +171,28 @@ impl World {
                 "nodes {node} and {other} differ after entry {applied}\n{}",
                 self.dump()
             );
+        }
+    }
+
+    fn may_stores_differ(&self) -> bool {
+        let is_skipped_elsewhere = self.has_run_poison && !self.crash_on_poison.is_empty();
+        self.has_diverged || self.damage.is_some() || is_skipped_elsewhere
+    }
+
+    /// Checks that all stores have the same keys and versions at the checkpoint with that index and
+    /// term.
+    pub(super) fn check_store(&mut self, node: usize, at: (u64, u64), summaries: &Summaries) {
+        let seen = self.checks.nodes.get(&(node, self.nodes[node].incarnation));
+        let Some(view) = seen.and_then(|seen| seen.views.0.as_ref()) else { return };
+        // A checkpoint that a snapshot has overtaken has no tables.
+        if summaries.0.is_empty() || self.may_stores_differ() {
+            return;
+        }
+        let own = summaries.digest();
+        let (digest, other) = *self.checks.stores.entry((view.cluster, at)).or_insert((own, node));
+        assert!(digest == own, "the stores of nodes {node} and {other} differ at {at:?}");
+        if other != node {
+            self.record("stores compared");
         }
     }
 

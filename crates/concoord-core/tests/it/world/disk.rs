@@ -11,8 +11,10 @@ use concoord_core::replica::Event;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::view::ReplicaId;
+use concoord_store::Checkpoint;
 use concoord_test::Random;
 
+use super::stores::StoreThread;
 use super::{SimEvent, Time, World};
 
 /// Bytes of a segment, unless a batch needs more. Small, so that a run has many segments.
@@ -41,6 +43,8 @@ pub(super) struct Disk {
     pub(super) rejoin: Vec<Address>,
     segments: BTreeMap<u64, Segment>,
     snapshots: BTreeMap<u64, Bytes>,
+    /// A replica without a data folder has one, too.
+    pub(super) thread: StoreThread,
     /// Deleted segments whose deletion is not synced.
     deleted: Vec<(u64, Segment)>,
     writer: Option<WalWriter>,
@@ -70,8 +74,23 @@ struct Segment {
 }
 
 enum Writing {
-    Snapshot { index: u64, bytes: Bytes, renamed: bool },
-    Batch { segment: u64, offset: usize, bytes: Vec<u8>, number: u64, records: Vec<Record> },
+    Snapshot {
+        index: u64,
+        bytes: Bytes,
+        renamed: bool,
+    },
+    /// The checkpoint that makes a snapshot the state of the store.
+    Install {
+        checkpoint: Checkpoint,
+        committed: bool,
+    },
+    Batch {
+        segment: u64,
+        offset: usize,
+        bytes: Vec<u8>,
+        number: u64,
+        records: Vec<Record>,
+    },
 }
 
 struct Saving {
@@ -144,7 +163,11 @@ impl Disk {
         for void in &log.void {
             self.segments.remove(&void.segment);
         }
-        let Some(snapshot) = self.snapshots.values().next_back().map(|bytes| read(bytes)) else {
+        self.thread.reopen();
+        // Once there is a checkpoint, no snapshot file is newer.
+        let head = self.thread.store.head().unwrap().map(Snapshot::from);
+        let Some(snapshot) = head.or_else(|| Some(read(self.snapshots.values().next_back()?)))
+        else {
             assert_eq!(before.snapshot, 0, "a persisted snapshot is lost");
             return None;
         };
@@ -167,6 +190,7 @@ impl Disk {
             segment.end = end.at.offset as usize;
         }
         self.writer = Some(WalWriter::new(folder, &log));
+        self.cut = Some(snapshot.index);
         let torn = log.end.map_or(0, |end| end.torn);
         let records = std::mem::take(&mut log.records);
         Some((folder.replica, Recovered { snapshot, records }, torn))
@@ -217,9 +241,26 @@ impl Disk {
         *self = Self { folder: Some(folder), rejoin, aside, writer, slow, full, ..Self::default() };
     }
 
-    /// Index of the newest snapshot, after which the log begins.
+    /// Whether a durable replica owns the folder.
+    pub(super) fn is_used(&self) -> bool {
+        self.folder.is_some()
+    }
+
+    /// Whether a snapshot is on its way to become the state of the store.
+    pub(super) fn is_installing(&self) -> bool {
+        let mut queued = self.queue.iter().filter_map(|persist| persist.snapshot.as_ref());
+        matches!(self.writing, Some(Writing::Install { .. }))
+            || queued.any(|snapshot| snapshot.as_checkpoint().is_some())
+    }
+
+    /// Index of the newest snapshot or checkpoint, after which the log begins.
     pub(super) fn first(&self) -> u64 {
-        self.snapshots.keys().next_back().copied().unwrap_or_default()
+        self.expected.snapshot
+    }
+
+    /// The snapshot or the checkpoint at that index is persisted.
+    pub(super) fn has_state_at(&mut self, index: u64) {
+        self.expected.snapshot = self.expected.snapshot.max(index);
     }
 
     pub(super) fn last(&self) -> u64 {
@@ -228,7 +269,7 @@ impl Disk {
 
     /// Sets the data aside and starts with an empty folder, to join these replicas.
     pub(super) fn discard(&mut self, rejoin: Vec<Address>) {
-        let copy = self.folder.filter(|_| !self.snapshots.is_empty());
+        let copy = self.folder.filter(|_| self.first() > 0);
         let aside = copy.map(|folder| (folder.replica, self.last())).or(self.aside);
         *self = Self { rejoin, aside, ..Self::default() };
     }
@@ -256,8 +297,13 @@ impl Disk {
         }
         let Some(first) = self.queue.front_mut() else { return false };
         if let Some(snapshot) = first.snapshot.take() {
-            let (index, bytes) = (snapshot.index, write(&snapshot));
-            self.writing = Some(Writing::Snapshot { index, bytes, renamed: false });
+            self.writing = Some(match snapshot.as_checkpoint() {
+                Some(checkpoint) => Writing::Install { checkpoint, committed: false },
+                None => {
+                    let (index, bytes) = (snapshot.index, write(&snapshot));
+                    Writing::Snapshot { index, bytes, renamed: false }
+                }
+            });
             return true;
         }
         let (mut records, mut number) = (Vec::new(), 0);
@@ -290,10 +336,19 @@ impl Disk {
             }
             Writing::Snapshot { index, bytes, renamed: true } => {
                 self.snapshots.insert(index, bytes);
-                self.expected.snapshot = self.expected.snapshot.max(index);
-                self.stored = Some(index);
-                self.aside = None;
+                self.has_state_at(index);
+                (self.stored, self.aside) = (Some(index), None);
                 self.deleted.clear();
+                None
+            }
+            Writing::Install { checkpoint, committed: false } => {
+                self.thread.store.commit(&checkpoint).unwrap();
+                self.has_state_at(checkpoint.index);
+                self.writing = Some(Writing::Install { checkpoint, committed: true });
+                None
+            }
+            Writing::Install { checkpoint, committed: true } => {
+                (self.stored, self.aside) = (Some(checkpoint.index), None);
                 None
             }
             Writing::Batch { segment, offset, bytes, number, records } => {
@@ -309,10 +364,10 @@ impl Disk {
         }
     }
 
-    /// Deletes what the persisted snapshot at `index` replaces.
-    fn drop_before(&mut self, index: u64) {
+    /// Deletes what the persisted snapshot or checkpoint at `index` replaces.
+    pub(super) fn drop_before(&mut self, index: u64) {
         self.snapshots.retain(|other, _| *other >= index);
-        self.cut = Some(index);
+        self.cut = self.cut.max(Some(index));
     }
 
     /// Flips a bit of persisted data that a later batch or segment vouches for. Returns how to undo
@@ -360,6 +415,7 @@ fn tear(to: &mut [u8], bytes: &[u8], power: bool, random: &mut Random) {
 }
 
 fn write(snapshot: &Snapshot) -> Bytes {
+    assert!(snapshot.as_checkpoint().is_none(), "a file has no tables");
     let class = "test.List".into();
     let metadata = SnapshotMetadata { class, cluster: None, recovery_epoch: 0, written_ms: 0 };
     let mut bytes = Vec::new();
@@ -440,7 +496,7 @@ impl World {
         }
         let Some(Saving { index, bytes, .. }) = disk.saving.take() else { return };
         disk.snapshots.insert(index, bytes);
-        disk.expected.snapshot = disk.expected.snapshot.max(index);
+        disk.has_state_at(index);
         disk.deleted.clear();
         disk.drop_before(index);
         self.record("snapshot saved");

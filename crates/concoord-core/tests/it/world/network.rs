@@ -13,6 +13,7 @@ use concoord_protocol::message::{Purpose, Welcome, write_frame};
 use concoord_protocol::view::ReplicaId;
 
 use super::{SimEvent, Time, World};
+use crate::transfer;
 
 const REDIAL: Time = 100_000;
 const DIAL_TIMEOUT: Time = 2_000_000;
@@ -85,17 +86,30 @@ impl World {
         }
     }
 
-    pub(super) fn deliver(&mut self, from: usize, id: ReplicaId, to: usize, message: PeerMessage) {
+    pub(super) fn deliver(
+        &mut self,
+        from: usize,
+        id: ReplicaId,
+        to: usize,
+        mut message: PeerMessage,
+    ) {
         let incarnation = self.nodes[to].incarnation;
         if let PeerMessage::Consensus(envelope) = &message
             && envelope.has_snapshot()
         {
+            let (sender, receiver) = (self.nodes[from].incarnation, envelope.to());
+            if !self.is_up(to) {
+                return self.snapshot_lost(from, sender, receiver);
+            }
+            if let Err(error) = transfer::receive(&mut message, &self.store(to)) {
+                if self.nodes[from].id == id {
+                    self.report_store_error(from, error);
+                }
+                return self.snapshot_lost(from, sender, receiver);
+            }
             self.record("snapshot received");
-            let sender = self.nodes[from].incarnation;
-            self.schedule(
-                self.now + 50,
-                SimEvent::Input(from, sender, Event::SnapshotSent(envelope.to(), true)),
-            );
+            let sent = Event::SnapshotSent(receiver, true);
+            self.schedule(self.now + 50, SimEvent::Input(from, sender, sent));
         }
         self.run_event(SimEvent::Input(to, incarnation, Event::Message(id, message)));
     }

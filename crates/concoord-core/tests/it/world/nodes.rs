@@ -12,8 +12,9 @@ use concoord_protocol::view::{Member, Process, ReplicaId};
 
 use super::disk::{Disk, End};
 use super::lock_clients::SESSION_TIMEOUT;
+use super::stores::StoreThread;
 use super::workers::Worker;
-use super::{Node, SimEvent, TICK, Time, World};
+use super::{Node, OLD, SimEvent, TICK, Time, World};
 use crate::list::{LIST, List};
 
 impl World {
@@ -34,7 +35,7 @@ impl World {
             disk: Disk::default(),
             served: false,
             learner: false,
-            versions: Versions::SUPPORTED,
+            versions: self.release,
             was_asked_to_stop: false,
             stopped: None,
         });
@@ -62,6 +63,8 @@ impl World {
                 None => slot.disk.begin(id, &mut self.random),
             }
             bootstrap.extend_from_slice(&slot.disk.rejoin);
+        } else {
+            slot.disk.thread = StoreThread::default();
         }
         if recovered.is_some() {
             self.record("recovered");
@@ -72,12 +75,13 @@ impl World {
         let slot = &mut self.nodes[node];
         let learner = slot.learner;
         let witness = self.witnesses.contains(&node);
+        let is_old = self.starts_at_version_1 && (node, slot.incarnation) == (0, 0);
         let member = Member {
             process,
             durable,
             learner,
             witness,
-            versions: slot.versions,
+            versions: if is_old { OLD } else { slot.versions },
             ..Member::new(id, slot.address.clone())
         };
         slot.list = Arc::default();
@@ -89,13 +93,17 @@ impl World {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
         };
-        slot.worker = Worker::default();
+        slot.worker = Worker::new(slot.disk.thread.store.clone());
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {
             Some(recovered) => match Replica::recover(config, hosting, recovered) {
                 Err(FatalError::Version(_) | FatalError::Restore(RestoreError::Version(_))) => {
                     return self.record("old release refused its data");
+                }
+                Err(error @ FatalError::Restore(_)) if self.damage.is_some() => {
+                    slot.stopped = Some(Err(error));
+                    return self.record("damaged store refused");
                 }
                 recovered => recovered.unwrap(),
             },
@@ -141,6 +149,9 @@ impl World {
     pub(crate) fn crash(&mut self, node: usize, end: End) {
         self.trace(node, || format!("crashes: {end:?}"));
         self.record(if end == End::Killed { "killed" } else { "power lost" });
+        if self.is_committing(node) {
+            self.record("crash during a checkpoint");
+        }
         self.nodes[node].replica = None;
         self.nodes[node].disk.end = Some(end);
         self.nodes[node].paused_until = 0;

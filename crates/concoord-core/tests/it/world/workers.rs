@@ -4,14 +4,18 @@ use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use concoord_core::object::{Context, Object, Reply, Restore, Step};
+use concoord_core::object::{Context, Object, Reply, Step};
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
 use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::version::Version;
+use concoord_store::{Store, Table};
 
+use super::hosted_objects::{HostedObjects, TABLE, name_of};
 use super::migrations::Versions;
+use super::worker_checkpoints::CheckpointProgress;
 use super::{SimEvent, World};
 use crate::list::List;
 
@@ -31,6 +35,14 @@ pub(super) struct Worker {
     /// calls since.
     pub(super) iteration_order: u64,
     pub(super) versions: Versions,
+    pub(super) objects: HostedObjects,
+    pub(super) checkpoints: CheckpointProgress,
+}
+
+impl Worker {
+    pub(super) fn new(store: Store) -> Self {
+        Self { objects: HostedObjects::new(store, Table::default()), ..Self::default() }
+    }
 }
 
 impl World {
@@ -51,8 +63,11 @@ impl World {
                 let done = Event::Done(vec![StepProgress::Ended(number, skipped)], None);
                 self.schedule(self.now + 1, SimEvent::Input(node, incarnation, done));
             }
-            WorkerAction::Restore(_) => {
+            // As in the server, this does not wait: a migration may need it.
+            WorkerAction::Stored(number) => self.forget_changes(node, number),
+            WorkerAction::Restore(_) | WorkerAction::Open(_) => {
                 worker.crashing_call = None;
+                worker.versions.cancel_migration();
                 // As in the server, the worker first gets the latest code, and reads stay.
                 let code = worker.requests.iter().rev().find_map(|request| match request {
                     WorkerAction::Code(CodeAction::Load(code, _) | CodeAction::Commit(code)) => {
@@ -141,6 +156,7 @@ impl World {
                 slot.worker.versions.check(&step);
                 let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
                 let arguments = Arguments::decode(&arguments).unwrap();
+                let objects = &mut slot.worker.objects;
                 if !calls.is_empty() {
                     let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                     slot.worker.requests.push_front(rest);
@@ -154,41 +170,61 @@ impl World {
                         self.record("worker crashed on a session end");
                     }
                     Event::CallCrashed(number)
-                } else if step.call().is_none() {
-                    // Steps other than calls, such as the end of a session, do not change a list.
-                    let nothing = Outcome::Returned(Value::None.encode().unwrap());
-                    Event::Done(vec![StepProgress::Ended(number, nothing)], None)
                 } else {
-                    let step = Step { index, time_ms, ..Step::default() };
-                    let value = append(&mut list, appends_to_skip, (&method, &arguments), step);
+                    self.has_run_poison |= is_poison;
+                    let outcome = manage(objects, &step).unwrap_or_else(|| {
+                        let (before, at) = (list.0.lock().unwrap().len(), (&*method, &arguments));
+                        let entry = Step { index, time_ms, ..Step::default() };
+                        let value = append(&mut list, appends_to_skip, at, entry);
+                        let list = list.0.lock().unwrap();
+                        if list.len() > before {
+                            objects.set_exists(name_of(step.object().unwrap()), true);
+                            // A block has no versions.
+                            objects.appended(&list, if version < Version::V2 { 0 } else { index });
+                        }
+                        Outcome::Returned(value.encode().unwrap())
+                    });
                     if method == "append" {
                         self.check_append(node, index);
                     }
-                    let outcome = Outcome::Returned(value.encode().unwrap());
                     Event::Done(vec![StepProgress::Ended(number, outcome)], None)
                 }
             }
             WorkerAction::Read { calls, .. } => {
-                let outcome = |call: &HostedCall| {
-                    let value = list.read(call.step.label().1, &Arguments::default()).unwrap();
-                    StepProgress::Ended(call.number, Outcome::Returned(value.encode().unwrap()))
+                let outcome = |HostedCall { number, step }: &HostedCall| {
+                    let outcome = manage(&mut slot.worker.objects, step).unwrap_or_else(|| {
+                        let value = list.read(step.label().1, &Arguments::default()).unwrap();
+                        Outcome::Returned(value.encode().unwrap())
+                    });
+                    StepProgress::Ended(*number, outcome)
                 };
                 Event::Done(calls.iter().map(outcome).collect(), None)
             }
-            WorkerAction::Snapshot(number) if has_sets => Event::SetsFound(number),
-            WorkerAction::Snapshot(number) => Event::Snapshot(number, Ok(list.snapshot().into())),
-            WorkerAction::Checkpoint(number, _) => {
-                slot.worker.iteration_order = order_after(0, &list);
-                self.record("checkpoint");
-                Event::Snapshot(number, Ok(list.snapshot().into()))
+            WorkerAction::Snapshot(id) if has_sets => Event::SetsFound(id),
+            WorkerAction::Snapshot(id) => {
+                Event::Snapshot(id, Ok(slot.worker.objects.block(&list.0.lock().unwrap())))
             }
-            WorkerAction::Restore(state) => {
-                list.restore(&state).unwrap();
-                slot.worker.iteration_order = order_after(0, &list);
+            WorkerAction::Checkpoint(id, _) => {
+                let block = slot.worker.objects.block(&list.0.lock().unwrap());
+                self.reload_sets(node);
+                self.record("block reloaded");
+                Event::Snapshot(id, Ok(block))
+            }
+            WorkerAction::Restore(block) => {
+                self.open_objects(node, Table::default());
+                *list.0.lock().unwrap() = self.nodes[node].worker.objects.restore(&block);
+                self.reload_sets(node);
                 Event::Restored(Ok(()))
             }
+            WorkerAction::Open(mut tables) => {
+                if !self.open_objects(node, tables.remove(TABLE).unwrap_or_default()) {
+                    return;
+                }
+                Event::Restored(Ok(()))
+            }
+            WorkerAction::SaveChanges(number) => self.save_changes(node, number),
             WorkerAction::Code(action) => return self.change_code(node, action),
-            WorkerAction::Skip(_) => unreachable!("skips are handled when they are requested"),
+            WorkerAction::Skip(_) | WorkerAction::Stored(_) => unreachable!("these don't wait"),
         };
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, event));
@@ -199,6 +235,14 @@ impl World {
     pub(super) fn is_idle(&self, node: usize) -> bool {
         let worker = &self.nodes[node].worker;
         !worker.working && (worker.requests.is_empty() || worker.crashing_call.is_some())
+    }
+
+    /// Gives the sets the order that they have when they are loaded.
+    pub(super) fn reload_sets(&mut self, node: usize) {
+        let slot = &mut self.nodes[node];
+        if self.has_sets {
+            slot.worker.iteration_order = order_after(0, &List(Arc::clone(&slot.list)));
+        }
     }
 
     fn check_append(&mut self, node: usize, index: u64) {
@@ -229,6 +273,24 @@ impl World {
             self.dump()
         );
     }
+}
+
+/// Runs a step, unless it is the call of a method.
+fn manage(objects: &mut HostedObjects, step: &HostedStep) -> Option<Outcome> {
+    let mut result = Value::None;
+    match step {
+        HostedStep::Call(_) => return None,
+        HostedStep::Query(call, query) => return Some(objects.answer(&call.object, query)),
+        HostedStep::Create(call) => drop(objects.set_exists(name_of(&call.object), true)),
+        HostedStep::Remove(object) => drop(objects.set_exists(name_of(object), false)),
+        HostedStep::Delete(call) => {
+            result = Value::Bool(objects.set_exists(name_of(&call.object), false));
+        }
+        HostedStep::RemoveClass(class) => objects.move_class(class, None),
+        // Other steps, such as the end of a session, do not change a list.
+        _ => {}
+    }
+    Some(Outcome::Returned(result.encode().unwrap()))
 }
 
 /// Appends an item, or skips it and returns the result that an append would have returned.

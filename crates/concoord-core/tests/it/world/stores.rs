@@ -1,0 +1,237 @@
+//! The store of each node, and its thread. The store is the real one. Its records survive the crash
+//! of a durable replica, and a transaction takes effect whole or not at all.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_core::replica::{Event, StoreAction};
+use concoord_store::backend::{Backend, BackendView, Record, TableId, Transaction};
+use concoord_store::{Checkpoint, Memory, Store, StoreError};
+
+use super::{SimEvent, Time, World};
+
+/// The pause before a commit is tried again on a full disk.
+const RETRY: Time = 100_000;
+
+/// What happens to a record behind the back of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    FlippedBit,
+    /// The record is as before the last checkpoint.
+    LostWrite,
+}
+
+/// The records, which outlive the process.
+#[derive(Clone, Default)]
+struct File(Arc<Memory>);
+
+impl Backend for File {
+    fn view(&self) -> Result<Box<dyn BackendView>, StoreError> {
+        self.0.view()
+    }
+
+    fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError> {
+        self.0.begin()
+    }
+}
+
+pub(super) struct StoreThread {
+    file: File,
+    pub(super) store: Store,
+    /// The records before the last checkpoint.
+    earlier: Option<Box<dyn BackendView>>,
+    /// The first one is in progress.
+    requests: VecDeque<StoreAction>,
+    /// The result of the first request, which the replica does not have yet.
+    answer: Option<Event>,
+    /// The thread ends at its first error.
+    has_failed: bool,
+}
+
+impl Default for StoreThread {
+    fn default() -> Self {
+        Self::open(File::default())
+    }
+}
+
+impl StoreThread {
+    fn open(file: File) -> Self {
+        let store = Store::open(file.clone()).unwrap();
+        let requests = VecDeque::new();
+        Self { file, store, earlier: None, requests, answer: None, has_failed: false }
+    }
+
+    /// Opens the store in a new process.
+    pub(super) fn reopen(&mut self) {
+        self.store.close();
+        *self = Self::open(self.file.clone());
+    }
+
+    /// Whether a checkpoint is being written, or is written and not yet reported.
+    pub(super) fn is_committing(&self) -> bool {
+        matches!(self.requests.front(), Some(StoreAction::Commit(_)))
+    }
+
+    fn commit(&mut self, checkpoint: &Checkpoint) -> Result<Event, StoreError> {
+        self.earlier = Some(self.file.view()?);
+        Ok(Event::Stored((checkpoint.index, checkpoint.term), self.store.commit(checkpoint)?))
+    }
+
+    /// Deletes unused tables, and checks the records.
+    fn maintain(&self) -> Result<(), StoreError> {
+        while self.store.delete_unused()? {}
+        self.store.verify_page().map(drop)
+    }
+
+    /// Returns the ways to damage a record, each with what takes its place.
+    fn flaws(&self, damage: Damage) -> Vec<(TableId, Bytes, Option<Record>)> {
+        while self.store.delete_unused().unwrap() {}
+        let (now, mut flaws) = (self.file.view().unwrap(), Vec::new());
+        // The first table has only the head.
+        for table in now.tables().unwrap().into_iter().skip(1) {
+            let mut visit = |key: &[u8], record: Record| {
+                let flawed = match (damage, &self.earlier) {
+                    (Damage::FlippedBit, _) => {
+                        Some(Record { version: record.version ^ 1, ..record.clone() })
+                    }
+                    (Damage::LostWrite, Some(earlier)) => earlier.get(table, key).unwrap(),
+                    (Damage::LostWrite, None) => return ControlFlow::Break(()),
+                };
+                if flawed != Some(record) {
+                    flaws.push((table, Bytes::copy_from_slice(key), flawed));
+                }
+                ControlFlow::Continue(())
+            };
+            now.scan(table, &[], &mut visit).unwrap();
+        }
+        flaws
+    }
+}
+
+impl World {
+    pub(super) fn store(&self, node: usize) -> Store {
+        self.nodes[node].disk.thread.store.clone()
+    }
+
+    pub(super) fn ask_store(&mut self, node: usize, action: StoreAction) {
+        let disk = &mut self.nodes[node].disk;
+        assert!(!disk.is_installing(), "the store of node {node} lacks its snapshot: {action:?}");
+        let thread = &mut disk.thread;
+        if let StoreAction::Commit(Checkpoint { index, .. }) = action {
+            let is_commit = |request: &StoreAction| matches!(request, StoreAction::Commit(_));
+            assert!(!thread.requests.iter().any(is_commit), "two commits at once, at {index}");
+        }
+        thread.requests.push_back(action);
+        if thread.requests.len() == 1 && !thread.has_failed {
+            self.await_store(node);
+        }
+    }
+
+    fn await_store(&mut self, node: usize) {
+        let usual = if self.random.chance(5) { 100_000 } else { 2_000 };
+        let time = 50 + self.random.below(usual + self.nodes[node].disk.slow);
+        self.schedule(self.now + time, SimEvent::Store(node, self.nodes[node].incarnation));
+    }
+
+    /// Performs the first request, or reports its result. The process may end in between.
+    pub(super) fn run_store(&mut self, node: usize) {
+        let (incarnation, disk) = (self.nodes[node].incarnation, &mut self.nodes[node].disk);
+        if disk.thread.has_failed {
+            return;
+        }
+        if let Some(answer) = disk.thread.answer.take() {
+            return self.answer_from_store(node, answer);
+        }
+        let (is_full, is_broken) = (disk.is_used() && disk.full, disk.is_used() && disk.broken);
+        let request = disk.thread.requests.pop_front().unwrap();
+        let answer = match &request {
+            StoreAction::Commit(_) if is_full => {
+                disk.thread.requests.push_front(request);
+                self.record("store full");
+                return self.schedule(self.now + RETRY, SimEvent::Store(node, incarnation));
+            }
+            // After a failed sync, the disk may have the checkpoint or not.
+            StoreAction::Commit(_) if is_broken && self.random.chance(50) => {
+                Err(StoreError::Failed("write".into()))
+            }
+            StoreAction::Commit(checkpoint) => {
+                let answer = disk.thread.commit(checkpoint);
+                answer.inspect(|_| disk.has_state_at(checkpoint.index)).and_then(|answer| {
+                    if is_broken { Err(StoreError::Failed("sync".into())) } else { Ok(answer) }
+                })
+            }
+            StoreAction::OpenView => disk.thread.store.head().map(|head| {
+                Event::View(head.expect("a view is opened only after a checkpoint").into())
+            }),
+        };
+        disk.thread.requests.push_front(request);
+        match answer {
+            Ok(answer) => disk.thread.answer = Some(answer),
+            Err(error) => return self.end_store_thread(node, error),
+        }
+        self.await_store(node);
+    }
+
+    fn answer_from_store(&mut self, node: usize, answer: Event) {
+        if let Event::Stored(at, summaries) = &answer {
+            self.trace(node, || format!("stored the checkpoint at {at:?}: {summaries:?}"));
+            self.record("checkpoint stored");
+            self.check_store(node, *at, summaries);
+            self.nodes[node].disk.drop_before(at.0);
+        }
+        let requests = &mut self.nodes[node].disk.thread.requests;
+        requests.pop_front();
+        if !requests.is_empty() {
+            self.await_store(node);
+        }
+        self.step_replica(node, answer);
+    }
+
+    /// Does the work between two checkpoints, now and then.
+    pub(super) fn maintain_store(&mut self, node: usize) {
+        let disk = &self.nodes[node].disk;
+        if self.random.chance(2)
+            && !disk.thread.has_failed
+            && !disk.full
+            && let Err(error) = disk.thread.maintain()
+        {
+            self.end_store_thread(node, error);
+        }
+    }
+
+    fn end_store_thread(&mut self, node: usize, error: StoreError) {
+        self.nodes[node].disk.thread.has_failed = true;
+        self.report_store_error(node, error);
+    }
+
+    pub(super) fn report_store_error(&mut self, node: usize, error: StoreError) {
+        let is_damage = matches!(error, StoreError::Damaged(_));
+        assert!(!is_damage || self.damage.is_some(), "no store was damaged, but {error}");
+        self.record(if is_damage { "store damage found" } else { "store failed" });
+        let incarnation = self.nodes[node].incarnation;
+        self.schedule(self.now, SimEvent::Input(node, incarnation, Event::StoreFailed(error)));
+    }
+
+    /// Whether the store of that node is at a checkpoint.
+    pub(crate) fn is_committing(&self, node: usize) -> bool {
+        self.nodes[node].disk.thread.is_committing()
+    }
+
+    /// Damages a record in the store of that node. Returns whether there is a suitable one.
+    pub(crate) fn damage_store(&mut self, node: usize, damage: Damage) -> bool {
+        let thread = &self.nodes[node].disk.thread;
+        let flaws = thread.flaws(damage);
+        if flaws.is_empty() {
+            return false;
+        }
+        let (table, key, record) = self.random.choose(&flaws).clone();
+        let mut transaction = thread.file.begin().unwrap();
+        transaction.set(table, &key, record).unwrap();
+        transaction.commit().unwrap();
+        self.trace(node, || format!("{damage:?} at {key:?} in {table:?}"));
+        self.damage = Some(damage);
+        true
+    }
+}
