@@ -207,10 +207,10 @@ impl Machine {
         }
         check_registered(&state.catalog.embedded, self.objects.classes())?;
         if let Content::Tables(view) = &snapshot.content {
-            let table = &view.tables().get(TABLE).cloned().unwrap_or_default();
-            let from = Loading { reader: view.reader(), table };
-            state.load(from)?;
-            self.objects.load(from, &state.directory)?;
+            let table = view.whole(TABLE);
+            state.load(Loading(&table))?;
+            self.objects.load(Loading(&table), &state.directory)?;
+            table.finish()?;
         } else {
             self.objects.restore(std::mem::take(&mut captured.objects), &state.directory)?;
         }

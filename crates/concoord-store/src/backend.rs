@@ -34,6 +34,13 @@ pub enum StoreError {
     Failed(String),
 }
 
+impl StoreError {
+    /// The records of the table with that name don't have its summary.
+    pub(crate) fn other_records(table: &str) -> Self {
+        Self::Damaged(format!("the records of {table} are not those that were written"))
+    }
+}
+
 /// Ordered maps from keys to records, with transactions. Keys are compared as bytes.
 ///
 /// Transactions come one at a time. Readers run in other threads, and neither waits for the other.

@@ -14,7 +14,7 @@
 //! - A table is deleted only when the head does not name it, and no handle of it is left.
 //! - A record that is not what was written is an [error](StoreError::Damaged), never a result.
 //! - Each table has a [`Summary`], which each write updates. A slow scan computes it again, and so
-//!   finds a write that the disk has lost.
+//!   finds a write that the disk has lost. So does each reader of a [whole table](WholeTable).
 //!
 //! A [`Backend`](backend::Backend) only keeps the records. This crate has the one in memory.
 
@@ -32,7 +32,7 @@ pub use self::backend::StoreError;
 pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
 pub use self::memory::Memory;
 pub use self::overlay::{Overlay, Source};
-pub use self::reader::{Reader, View};
+pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportError};
 pub use self::table::{Follower, Summary, Table, Tables};

@@ -1,5 +1,6 @@
 //! Reads records, and checks them.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -96,12 +97,20 @@ impl Reader {
         table: &'a Table,
         prefix: &'a [u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
+        self.records(table, prefix).map(|read| read.map(|(key, record)| (key, record.value)))
+    }
+
+    fn records<'a>(
+        &'a self,
+        table: &'a Table,
+        prefix: &'a [u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Record), StoreError>> {
         let mut start = Some(Vec::new());
         let pages = std::iter::from_fn(move || {
             Some(match self.page(table, prefix, &start.take()?) {
                 Ok(page) => {
                     start = page.last().map(|(key, _)| after(key));
-                    page.into_iter().map(|(key, record)| Ok((key, record.value))).collect()
+                    page.into_iter().map(Ok).collect()
                 }
                 Err(error) => vec![Err(error)],
             })
@@ -134,6 +143,46 @@ impl View {
     #[must_use]
     pub const fn tables(&self) -> &Tables {
         &self.tables
+    }
+
+    /// Begins to read all records of the table with that name.
+    #[must_use]
+    pub fn whole<'a>(&'a self, name: &'a str) -> WholeTable<'a> {
+        let table = self.tables.get(name).cloned().unwrap_or_default();
+        WholeTable { view: self, name, table, found: Cell::default() }
+    }
+}
+
+/// Reads each record of a table once, in any order. A checksum does not tell whether a record is the
+/// last one that was written. The sum over all records does.
+pub struct WholeTable<'a> {
+    view: &'a View,
+    name: &'a str,
+    table: Table,
+    found: Cell<Summary>,
+}
+
+impl WholeTable<'_> {
+    /// See [`Reader::values`].
+    pub fn values<'a>(
+        &'a self,
+        prefix: &'a [u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
+        self.view.reader.records(&self.table, prefix).map(|read| {
+            let ((key, record), mut found) = (read?, self.found.get());
+            found.add(&key, &record);
+            self.found.set(found);
+            Ok((key, record.value))
+        })
+    }
+
+    /// Checks that the records that were read are those that were written.
+    ///
+    /// # Errors
+    /// If they are not.
+    pub fn finish(self) -> Result<(), StoreError> {
+        let written = self.view.summaries.get(self.name).copied().unwrap_or_default();
+        if self.found.get() == written { Ok(()) } else { Err(StoreError::other_records(self.name)) }
     }
 }
 

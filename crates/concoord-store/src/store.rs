@@ -263,11 +263,7 @@ impl Store {
             None if current.found == current.table.summary() => {
                 tables.iter().find(|(name, _)| **name > current.name).map(Scan::of)
             }
-            None => {
-                let words =
-                    format!("the records of {} are not those that were written", current.name);
-                return Err(StoreError::Damaged(words));
-            }
+            None => return Err(StoreError::other_records(&current.name)),
         };
         Ok(scan.is_some())
     }

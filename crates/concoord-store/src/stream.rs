@@ -113,10 +113,7 @@ impl Export {
             _ if next.found == *summary => {
                 next = Position { offset: next.offset, table: at.table + 1, ..Position::default() };
             }
-            _ => {
-                let words = format!("the records of {name} are not those that were written");
-                return Err(StoreError::Damaged(words));
-            }
+            _ => return Err(StoreError::other_records(name)),
         }
         Ok(Some((page, next)))
     }

@@ -1,7 +1,7 @@
 //! The records of the state machine in the store. They are in one table, and a byte before each key
 //! tells their kind.
 
-use concoord_store::{Changes, Reader, Table};
+use concoord_store::{Changes, WholeTable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -63,10 +63,7 @@ impl Saving {
 
 /// Reads the records of a checkpoint.
 #[derive(Clone, Copy)]
-pub(super) struct Loading<'a> {
-    pub(super) reader: &'a Reader,
-    pub(super) table: &'a Table,
-}
+pub(super) struct Loading<'a>(pub(super) &'a WholeTable<'a>);
 
 impl Loading<'_> {
     /// Returns all records of a kind.
@@ -76,7 +73,7 @@ impl Loading<'_> {
         V: DeserializeOwned,
     {
         let prefix = [kind as u8];
-        let entries = self.reader.values(self.table, &prefix).map(|record| {
+        let entries = self.0.values(&prefix).map(|record| {
             let (key, value) = record?;
             Ok((
                 decode_key(&key)?,

@@ -36,18 +36,18 @@ pub(super) fn save(instances: &mut Instances, to: &mut Saving) {
 
 /// Loads all objects.
 pub(super) fn load(
-    Loading { reader, table }: Loading<'_>,
+    Loading(table): Loading<'_>,
     directory: &Directory,
     classes: &Classes,
 ) -> Result<Instances, RestoreError> {
     let mut instances = BTreeMap::new();
-    for record in reader.values(table, &[Kind::Object as u8]) {
+    for record in table.values(&[Kind::Object as u8]) {
         let (key, state) = record?;
         let id = decode_key(&key)?;
         let mut object = create(id, directory, classes)?;
         let (prefix, mut failure) = (Kind::Item.key(&id), None);
         let loaded = {
-            let items = reader.values(table, &prefix);
+            let items = table.values(&prefix);
             let items = items.map_while(|item| item.map_err(|error| failure = Some(error)).ok());
             object.load(&state, &mut items.map(|(key, value)| (key.slice(prefix.len()..), value)))
         };
