@@ -37,6 +37,7 @@ def continued(worker: WorkerProcess, *classes: str, **options) -> WorkerProcess:
     """Start a worker from the last checkpoint of another one."""
     other = WorkerProcess(*classes or [ACCOUNT], **options)
     assert other.ask(frames.restore(worker.store.tables)) == ("restored", None)
+    other.store.read.clear()
     other.index, other.number = worker.index, worker.number
     return other
 
@@ -143,6 +144,19 @@ def test_end_of_a_session_loads_only_the_objects_that_it_concerns(accounts: Work
         assert worker.apply(lost(7)) == [Woken(8, parked, True), None]
         assert sorted(worker.store.read) == [b"o1", b"o3"]
         assert (look(worker, 1, "texts"), look(worker, 2, "texts")) == (["lost 7"], [])
+
+
+def test_session_ends_in_many_objects_in_bounded_steps(accounts: WorkerProcess) -> None:
+    accounts.apply(*(call(name, "watch", session=7) for name in range(1200)))
+    accounts.checkpoint()
+    accounts.apply(lost(7))
+    assert len(objects_in(accounts.checkpoint())) == 500
+    with continued(accounts) as worker:
+        assert worker.apply(call(999, "texts")) == [["lost 7"]]
+        while worker.wake_at is not None:
+            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        assert all(look(worker, name, "texts") == ["lost 7"] for name in range(0, 1200, 7))
+        assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
 
 
 def test_call_for_a_lost_session_can_be_cancelled_and_ends_with_its_object() -> None:

@@ -156,7 +156,8 @@ class Objects:
         self._fetched, self._changed_size, failures = {}, 0, []
         changed, self.changed = self.changed, {}
         with _waits.separate():
-            for key, loaded in changed.items():
+            for count, (key, loaded) in enumerate(changed.items(), 1):
+                self.report_progress(count)
                 try:
                     self._save(key, loaded)
                 except UnsavedError as error:
@@ -185,6 +186,11 @@ class Objects:
             report(write, to, status)
         self._records.hand_over(number)
         return process
+
+    def report_progress(self, count: int) -> None:
+        """Keep the replica from ending a worker that converts many objects. Any read does so."""
+        if count % (10 * CHANGED_MAX) == 0:
+            self._records.keys("", b"", b"", 1)
 
     def saved(self, *, is_complete: bool, are_still_large: bool) -> None:
         """End the last checkpoint. If it is incomplete, the next one takes over its changes."""
@@ -232,6 +238,8 @@ class Objects:
         try:
             with Apart():
                 pickled = loaded.dump(hosted)
+            # The copy must be what a later load gives, whatever the dump has drawn.
+            with Apart():
                 return pickled, Loaded.load(hosted, pickled)
         except BaseException as error:
             message = f"{_described(key)} can't be pickled: {describe(error)}"

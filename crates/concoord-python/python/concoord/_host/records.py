@@ -61,7 +61,7 @@ class Loaded:
         self.due: int | None = None
         """When its first timer was due at the end of its last step."""
         self.entry = -1
-        """Counts entries like `Objects.entry`: the last one that has changed it."""
+        """The last entry that has changed it, as this worker counts them."""
         self.last_old_timer = 0
         """The number of its last timer before that entry."""
 
@@ -126,6 +126,8 @@ class Header:
 
     count: int = 0
     """The number of objects."""
+    ending: list[int] = dataclasses.field(default_factory=list)
+    """Sessions that have ended, and still have keys in the index."""
     ended: int = 0
     """How many sessions have ended while the class had `__concoord_lost__`."""
     pending: list[int] = dataclasses.field(default_factory=list)

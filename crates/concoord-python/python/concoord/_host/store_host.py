@@ -1,13 +1,14 @@
 """Runs steps on the objects of a worker that has a store. A step costs the objects that it touches.
 
-Two kinds of work may concern any number of objects: timers that are due at once, and
-`__concoord_lost__`. An entry does only a part of it. An object that a client calls meanwhile does
+Two kinds of work may concern any number of objects: timers that are due at once, and the end of a
+session. An entry does only a part of it. An object that a client calls meanwhile does
 its own share first, so no call that may change it can tell.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import pickle
 import sys
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,8 @@ from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header,
 from concoord._host.state import fork, open_pipe
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from concoord._concoord import Records
     from concoord._host.classes import Classes
     from concoord._host.host import Step
@@ -36,7 +39,7 @@ TIMERS_MAX = 500
 """So many timers fire at the beginning of an entry. The others wait for the next one."""
 
 SWEPT_MAX = 500
-"""One step calls `__concoord_lost__` of so many objects."""
+"""One step tells so many objects of a class that a session has ended."""
 
 
 class StoreHost(Host):
@@ -59,6 +62,7 @@ class StoreHost(Host):
         self._ended: list[tuple[int, int, Any]] = []
         self._index = self._entry = self._clock = self._skips = 0
         self._has_overdue_timers = False
+        self._is_ending = self._has_ending()
         self._nobody = _waits.Waits()
         _waits.set_current(self._nobody)
 
@@ -70,6 +74,7 @@ class StoreHost(Host):
         """Take over an object that has no record yet."""
         self._objects.changed[key] = Loaded(None, waits, 0)
         self._objects.replace(key, instance)
+        self._objects.report_progress(len(self._objects.changed))
         if waits.has_sessions():
             self._with_sessions.add(key)
         if method := self._classes[key[0]].lost_hook_replacement:
@@ -105,6 +110,8 @@ class StoreHost(Host):
         """Begin a step."""
         key = step[4]
         if key is not None:
+            if self._is_ending:
+                self._end_pending_sessions(key)
             if self._has_overdue_timers:
                 while self._fire_next(key):
                     pass
@@ -137,26 +144,29 @@ class StoreHost(Host):
 
     def end_session(self, session: int) -> None:
         """Drop the parked calls of a session that ended, release its locks, and call the hooks."""
-        for key in self._objects_of(SESSION_KEY.pack(SESSION, session, 0)[:-8]):
-            found = self._objects.find(key)
-            if found is not None and any(each == session for each, _ in found.waits.sessions()):
-                self._enter(key)
-                waits = found.waits
-                waits.end_session(session)
-                for call in waits.lost_calls(session):
-                    # An earlier call may have cancelled this one.
-                    if waits.stop_timer(call.number):
-                        self._draws.step = ("timer", key, call.number)
-                        self._fire(key, call)
+        for class_name in self._classes:
+            if not self._end_session_in(class_name, session):
+                self._objects.header(class_name).ending.append(session)
+                self._is_ending = True
         for class_name in self._hooked:
             # A replaced hook still finishes what was pending at an upgrade.
             if not self._classes[class_name].lost_hook_replacement:
                 header = self._objects.header(class_name)
                 header.ended += 1
                 header.pending.append(session)
-        self.wake()
+        self._sweep()
 
     def wake(self) -> None:
+        """Do the next part of the work that ended sessions have left."""
+        if self._is_ending:
+            for class_name in self._classes:
+                ending = self._objects.header(class_name).ending
+                if ending and self._end_session_in(class_name, ending[0]):
+                    del ending[0]
+            self._is_ending = self._has_ending()
+        self._sweep()
+
+    def _sweep(self) -> None:
         """Call `__concoord_lost__` of the next objects."""
         for class_name in self._hooked:
             header = self._objects.header(class_name)
@@ -174,7 +184,9 @@ class StoreHost(Host):
 
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""
-        for key in self._objects_of(SESSION_KEY.pack(SESSION, session, sequence)):
+        prefix = SESSION_KEY.pack(SESSION, session, sequence)
+        stored = [key for name in self._classes for key in self._stored_with(name, prefix)]
+        for key in [*stored, *self._with_sessions]:
             found = self._objects.find(key)
             if found is not None and found.waits.is_parked(session, sequence):
                 self._enter(key)
@@ -283,7 +295,7 @@ class StoreHost(Host):
                 _waits.set_current(self._nobody)
             self._objects.overwrite(key, new)
         header, old = self._objects.header(class_name), Header.load(old_header)
-        header.ended = old.ended
+        header.ended, header.ending = old.ended, old.ending
         if hosted.has_lost_hook:
             header.pending, header.sweep = old.pending, old.sweep
 
@@ -321,20 +333,51 @@ class StoreHost(Host):
     def _replace(self, key: Key, instance: Any) -> None:
         self._objects.replace(key, instance)
 
-    def _objects_of(self, prefix: bytes) -> list[Key]:
-        """Return the objects that may have keys with that prefix in the index of sessions."""
+    def _stored_with(self, class_name: str, prefix: bytes) -> Iterator[Key]:
+        """Yield the unchanged objects that have keys with that prefix in the index of sessions."""
         self._leave()
-        stored = {
-            (class_name, key[SESSION_KEY.size :].decode())
-            for class_name in self._classes
-            for key in self._objects.stored_keys(class_name, prefix)
-        }
-        keys = sorted(stored | self._with_sessions)
+        for stored in self._objects.stored_keys(class_name, prefix):
+            key = class_name, stored[SESSION_KEY.size :].decode()
+            if key not in self._objects.changed:
+                yield key
+
+    def _end_session_in(self, class_name: str, session: int) -> bool:
+        """End a session in the next objects of a class that it concerns. Return whether in all."""
+        prefix = SESSION_KEY.pack(SESSION, session, 0)[:-8]
+        stored = list(itertools.islice(self._stored_with(class_name, prefix), SWEPT_MAX))
+        keys = sorted({*stored, *(key for key in self._with_sessions if key[0] == class_name)})
         self._objects.fetch(keys)
-        return keys
+        for key in keys:
+            self._end_session_at(key, session)
+        return len(stored) < SWEPT_MAX
+
+    def _end_session_at(self, key: Key, session: int) -> None:
+        found = self._objects.find(key)
+        if found is None or all(each != session for each, _ in found.waits.sessions()):
+            return
+        self._enter(key)
+        waits = found.waits
+        waits.end_session(session)
+        for call in waits.lost_calls(session):
+            # An earlier call may have cancelled this one.
+            if waits.stop_timer(call.number):
+                self._draws.step = ("timer", key, call.number)
+                self._fire(key, call)
+        # A call that sets itself again must not keep the session from ending.
+        for call in waits.lost_calls(session):
+            waits.stop_timer(call.number)
+
+    def _end_pending_sessions(self, key: Key) -> None:
+        for session in self._objects.header(key[0]).ending:
+            self._end_session_at(key, session)
+
+    def _has_ending(self) -> bool:
+        return any(self._objects.header(name).ending for name in self._classes)
 
     def _is_sweeping(self) -> bool:
-        return bool(self._hooked) and any(self._objects.header(it).pending for it in self._hooked)
+        if self._is_ending or not self._hooked:
+            return self._is_ending
+        return any(self._objects.header(name).pending for name in self._hooked)
 
     def _first_due(self) -> tuple[int, Key] | None:
         self._leave()
@@ -344,6 +387,8 @@ class StoreHost(Host):
 
     def _fire_next(self, key: Key) -> bool:
         """Fire the first timer of an object, if that is due. Return whether it was."""
+        if self._is_ending:
+            self._end_pending_sessions(key)
         self._enter(key)
         loaded = self._objects.changed[key]
         timer = loaded.waits.first_timer()
@@ -386,7 +431,8 @@ class StoreHost(Host):
             _waits.current().stop_timer(timer.number)
             dropped = f"a call of {timer.method} that call_later set"
         else:
-            for header in map(self._objects.header, self._hooked):
-                header.pending, header.sweep = [], None
-            dropped = f"the pending calls of {LOST_HOOK}"
+            for header in map(self._objects.header, self._classes):
+                header.ending, header.pending, header.sweep = [], [], None
+            self._is_ending = False
+            dropped = "the pending calls for sessions that have ended"
         sys.stderr.write(f"dropped {dropped}: it crashes workers\n")
