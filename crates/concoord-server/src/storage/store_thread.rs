@@ -67,7 +67,7 @@ impl StoreThread {
         let (events, mut received) = unbounded_channel();
         let (requests, requested) = channel();
         let shared = SharedStore { store, events };
-        let writer = Writer { shared: shared.clone(), requests: requested, next: None };
+        let writer = Writer { shared: shared.clone(), requests: requested };
         std::thread::Builder::new().name("store".into()).spawn(move || writer.run(&stored))?;
         let forwarder = Task::spawn(async move {
             while let Some(event) = received.recv().await {
@@ -86,12 +86,10 @@ impl StoreThread {
 struct Writer {
     shared: SharedStore,
     requests: Receiver<StoreAction>,
-    /// A request for a view that has arrived while the disk was full.
-    next: Option<StoreAction>,
 }
 
 impl Writer {
-    fn run(mut self, stored: &dyn Fn(u64)) {
+    fn run(self, stored: &dyn Fn(u64)) {
         let served = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve(stored)));
         let panicked = |_| Err(StoreError::Failed("its thread has panicked".into()));
         if let Err(error) = served.unwrap_or_else(panicked) {
@@ -99,27 +97,21 @@ impl Writer {
         }
     }
 
-    fn serve(&mut self, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
+    fn serve(&self, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
         let store = self.shared.store.clone();
         let (mut delete_at, mut check_at) = (Instant::now(), Instant::now() + IDLE_PAUSE);
         loop {
             let idle = delete_at.min(check_at).saturating_duration_since(Instant::now());
-            match self.next.take().map_or_else(|| self.requests.recv_timeout(idle), Ok) {
+            match self.requests.recv_timeout(idle) {
                 Ok(StoreAction::Commit(checkpoint)) => self.commit(&checkpoint, stored)?,
-                Ok(StoreAction::OpenView) => {
-                    let head = store.head()?.expect("the core asks only after a checkpoint");
-                    self.shared.post(Event::View(head.into()));
-                }
+                Ok(StoreAction::OpenView) => self.open_view()?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             let start = Instant::now();
             if start >= delete_at {
-                // Deleting needs space, too. It takes at most half of the time.
-                let is_busy = match store.delete_unused() {
-                    Err(StoreError::Full(_)) => false,
-                    deleted => deleted?,
-                };
+                // It takes at most half of the time.
+                let is_busy = delete_unused(&store)?;
                 delete_at = Instant::now() + if is_busy { start.elapsed() } else { IDLE_PAUSE };
             }
             if start >= check_at {
@@ -128,8 +120,14 @@ impl Writer {
         }
     }
 
+    fn open_view(&self) -> Result<(), StoreError> {
+        let head = self.shared.store.head()?.expect("the core asks only after a checkpoint");
+        self.shared.post(Event::View(head.into()));
+        Ok(())
+    }
+
     /// Writes a checkpoint. Tries again while the disk is full.
-    fn commit(&mut self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
+    fn commit(&self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
         let mut was_full = false;
         let summaries = loop {
             match commit(&self.shared.store, checkpoint) {
@@ -139,8 +137,11 @@ impl Writer {
                 Err(StoreError::Full(_)) => {}
                 committed => break committed?,
             }
-            match self.requests.recv_timeout(RETRY) {
-                Ok(next) => self.next = Some(next),
+            // Drafts that nobody needs may have the space.
+            let is_deleting = delete_unused(&self.shared.store)?;
+            match self.requests.recv_timeout(if is_deleting { Duration::ZERO } else { RETRY }) {
+                Ok(StoreAction::OpenView) => self.open_view()?,
+                Ok(StoreAction::Commit(_)) => unreachable!("the core waits for each commit"),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -152,6 +153,14 @@ impl Writer {
         stored(checkpoint.index);
         self.shared.post(Event::Stored((checkpoint.index, checkpoint.term), summaries));
         Ok(())
+    }
+}
+
+/// Deletes a part of an unused table. Returns whether it could: that needs some space, too.
+fn delete_unused(store: &Store) -> Result<bool, StoreError> {
+    match store.delete_unused() {
+        Err(StoreError::Full(_)) => Ok(false),
+        deleted => deleted,
     }
 }
 
