@@ -235,8 +235,9 @@ pub const ADMIN_REQUESTS_MAX: usize = 16;
 pub const LOG_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum bytes of log that a leader keeps for peers that lag. Beyond it they get a snapshot.
-/// While a peer receives the snapshot, the entries after it are kept up to this size as well. So
-/// the transfer must finish before the log has grown by this amount.
+/// While a peer receives the snapshot, the entries after it are kept up to this size as well, or up
+/// to a quarter of the snapshot if that is more. So the transfer must finish before the log has
+/// grown by this amount.
 pub const LOG_HELD_BYTES_MAX: usize = 64 << 20;
 
 /// Calls after which the leader proposes a checkpoint. A new worker runs them again in a second.

@@ -23,6 +23,9 @@ pub(super) struct MemoryLog {
     pub(super) snapshot_index: Option<u64>,
     /// The index of the last checkpoint. The log after it is kept for peers that start from there.
     pub(super) checkpoint_index: Option<u64>,
+    /// The index of the last snapshot for a peer, and the bytes of log to keep until that peer has
+    /// caught up. A large snapshot takes long, and the log grows meanwhile.
+    pub(super) catching_up: Option<(u64, usize)>,
 }
 
 impl MemoryLog {
@@ -67,14 +70,16 @@ impl MemoryLog {
     /// Once the log exceeds [`LOG_BYTES_MAX`], deletes the oldest applied entries until half of
     /// this size is left. It keeps
     /// - the entries after `needed`, for a peer that lags, and those after the current snapshot, up
-    ///   to [`LOG_HELD_BYTES_MAX`],
+    ///   to [`LOG_HELD_BYTES_MAX`] or the limit of `catching_up`,
     /// - the entries after the last checkpoint, up to [`CHECKPOINT_LOG_BYTES_MAX`].
     pub(super) fn trim(&mut self, applied: u64, needed: Option<u64>) {
         if self.bytes <= LOG_BYTES_MAX {
             return;
         }
         let mut to = applied;
-        if self.bytes <= LOG_HELD_BYTES_MAX {
+        let is_short = self.bytes <= LOG_HELD_BYTES_MAX;
+        self.catching_up.take_if(|(index, _)| is_short && needed.is_none_or(|it| it > *index));
+        if is_short || self.catching_up.is_some_and(|(_, bytes)| self.bytes <= bytes) {
             to = needed.into_iter().chain(self.snapshot_index).fold(to, u64::min);
         }
         if self.bytes <= CHECKPOINT_LOG_BYTES_MAX {

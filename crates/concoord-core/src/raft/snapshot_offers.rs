@@ -26,7 +26,7 @@ use raft_rs::SnapshotStatus;
 use raft_rs::eraftpb::{ConfState, Snapshot as Metadata};
 
 use super::Consensus;
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 
 /// The peers that a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,6 +188,10 @@ impl Consensus {
         metadata.mut_metadata().index = position.index;
         metadata.mut_metadata().term = position.term;
         metadata.mut_metadata().set_conf_state(position.members);
+        if let Content::Tables(view) = &snapshot.content {
+            let bytes: u64 = view.summaries().0.values().map(|table| table.bytes).sum();
+            self.node.mut_store().catching_up = Some((position.index, (bytes / 4) as usize));
+        }
         let offers = &mut self.node.mut_store().offers;
         *offers.offer(to) =
             Offer { snapshot: Some((snapshot, metadata)), is_wanted: Cell::new(false) };
