@@ -512,9 +512,9 @@ impl Journal {
         Some(Event::Snapshot(id, Err(reason.into())))
     }
 
-    /// The current request has waited for the store until now.
-    pub(crate) const fn restart_timeout(&mut self, now: Instant) {
-        self.progress.since = Some(now);
+    /// The worker has read the store at that time. So it had not hung until then.
+    pub(crate) fn restart_timeout(&mut self, read: Instant) {
+        self.progress.since = self.progress.since.max(Some(read));
     }
 
     /// Returns how long the current request may still take; `None` if the worker is idle.
@@ -565,9 +565,14 @@ impl Journal {
     pub(crate) fn worker_ended(&mut self) -> Option<Event> {
         let progress = std::mem::take(&mut self.progress);
         let unfinished_snapshot = self.requests.unfinished_snapshot();
+        // A forked process may hang at one, and keep the worker from beginning the next.
+        let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
         let checkpoint = match progress.awaited.front() {
-            Some(Awaited::Checkpointed(id)) => self.checkpoint_of(*id),
-            Some(Awaited::Restored | Awaited::Calls { .. }) | None => None,
+            Some(Awaited::Checkpointed(id)) => {
+                self.checkpoint_of(*id).map(|it| it.min(forked.unwrap_or(it)))
+            }
+            Some(Awaited::Restored | Awaited::Calls { .. }) => None,
+            None => forked,
         };
         self.requests.rewind();
         self.record.borrow_mut().worker_ended();
@@ -586,7 +591,7 @@ impl Journal {
             self.add_suspects(suspect, &progress);
             return None;
         }
-        if awaited.is_none() && unfinished_snapshot.is_none() {
+        if awaited.is_none() && unfinished_snapshot.is_none() && checkpoint.is_none() {
             return None;
         }
         self.crashes += 1;

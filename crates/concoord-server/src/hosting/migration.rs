@@ -26,6 +26,9 @@ use crate::storage::SharedStore;
 /// A page of objects that have changed has at most so many.
 const PAGE_OBJECTS: usize = 1000;
 
+/// Such a page ends with the record that exceeds so many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+
 /// A migration in progress.
 pub(crate) struct Migrator {
     migration: Migration,
@@ -103,9 +106,18 @@ impl Migrator {
         let mut count = 0;
         for class in &self.classes {
             // Each page includes the header of the class, so other keys count as well.
-            for keys in Vec::from_iter(class.written.take()).chunks(PAGE_OBJECTS) {
-                count += keys.len();
-                migrate_page(&mut self.new, class, keys, &self.migration).await?;
+            let mut keys = Vec::from_iter(class.written.take());
+            count += keys.len();
+            while !keys.is_empty() {
+                let (table, last) = (class.table.clone(), keys.len().saturating_sub(PAGE_OBJECTS));
+                let mut page = keys.split_off(last);
+                let split = move |store: &Store| {
+                    let rest = page.split_off(fitting(store, &table, &page)?);
+                    Ok((page, rest))
+                };
+                let (page, rest) = with_store(&self.new.tables.store(), split).await?;
+                keys.extend(rest);
+                migrate_page(&mut self.new, class, &page, &self.migration).await?;
             }
         }
         Ok(count)
@@ -115,6 +127,18 @@ impl Migrator {
     pub(crate) fn finish(self) -> MigratedProcess {
         self.new
     }
+}
+
+/// Returns how many of these records fit into a page: at least one.
+fn fitting(store: &Store, table: &Table, keys: &[Bytes]) -> Result<usize, StoreError> {
+    let (reader, mut bytes) = (store.reader()?, 0);
+    for (at, key) in keys.iter().enumerate() {
+        bytes += reader.get(table, key)?.map_or(0, |record| record.value.len());
+        if bytes > PAGE_BYTES {
+            return Ok(at + 1);
+        }
+    }
+    Ok(keys.len())
 }
 
 async fn migrate_page(

@@ -3,8 +3,8 @@
 use std::io::{self, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use concoord_store::remote::Request;
 use concoord_store::{Table, Tables};
@@ -17,13 +17,19 @@ pub(crate) struct WorkerTables(Arc<Shared>);
 
 struct Shared {
     tables: Mutex<(SharedStore, Tables)>,
+    reads: Mutex<Reads>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Reads {
     /// The number of requests that have no answer yet.
-    reads: AtomicUsize,
+    open: usize,
+    last_ended: Option<Instant>,
 }
 
 impl WorkerTables {
     pub(crate) fn new(store: SharedStore, tables: Tables) -> Self {
-        Self(Arc::new(Shared { tables: Mutex::new((store, tables)), reads: AtomicUsize::new(0) }))
+        Self(Arc::new(Shared { tables: Mutex::new((store, tables)), reads: Mutex::default() }))
     }
 
     fn lock(&self) -> MutexGuard<'_, (SharedStore, Tables)> {
@@ -51,9 +57,14 @@ impl WorkerTables {
         tables
     }
 
-    /// Whether a process waits for the store. That time is not the fault of its call.
-    pub(crate) fn is_reading(&self) -> bool {
-        self.0.reads.load(Ordering::Relaxed) > 0
+    /// Returns until when a process has waited for the store. That time is not the fault of its call.
+    pub(crate) fn last_read(&self, now: Instant) -> Option<Instant> {
+        let Reads { open, last_ended } = *self.reads();
+        if open > 0 { Some(now) } else { last_ended }
+    }
+
+    fn reads(&self) -> MutexGuard<'_, Reads> {
+        self.0.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a thread for a new process. Returns the socket for that.
@@ -69,7 +80,7 @@ impl WorkerTables {
         let mut requests = BufReader::new(socket);
         loop {
             let request = Request::receive(&mut requests)?;
-            self.0.reads.fetch_add(1, Ordering::Relaxed);
+            self.reads().open += 1;
             let (shared, table) = (self.store(), self.of(&request.table));
             let sent = match shared.store.reader().and_then(|it| request.answer(&it, &table)) {
                 Ok(answer) => socket.write_all(&answer),
@@ -79,7 +90,8 @@ impl WorkerTables {
                     requests.read_exact(&mut [0])
                 }
             };
-            self.0.reads.fetch_sub(1, Ordering::Relaxed);
+            let mut reads = self.reads();
+            *reads = Reads { open: reads.open - 1, last_ended: Some(Instant::now()) };
             sent?;
         }
     }

@@ -220,6 +220,13 @@ impl Requests {
         self.all.iter().take(self.sent).find_map(snapshot_id)
     }
 
+    /// Returns the numbers of the checkpoints that the worker has received.
+    pub(super) fn sent_checkpoints(&self) -> impl Iterator<Item = u64> {
+        self.all.iter().take(self.sent).filter_map(|request| {
+            if let ToWorker::SaveChanges(number) = request { Some(*number) } else { None }
+        })
+    }
+
     /// Returns the last call before the request for that state.
     pub(super) fn last_call_before_state(&self, id: SnapshotId) -> Option<u64> {
         let at = self.state_request(id)?;

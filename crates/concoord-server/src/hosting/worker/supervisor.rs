@@ -158,7 +158,12 @@ impl Host {
                     let written = written.map_err(|error| error.to_string());
                     let checkpoint = self.journal.borrow().checkpoint_of(id);
                     match checkpoint {
-                        Some(number) => self.receive_changes(number, written, states).await,
+                        Some(number) => {
+                            if let Err(reason) = self.receive_changes(number, written, states).await
+                            {
+                                return reason;
+                            }
+                        }
                         None => self.receive_state(id, written, states),
                     }
                     continue;
@@ -196,29 +201,31 @@ impl Host {
     }
 
     /// Handles the changes of a checkpoint. No later answer may overtake them.
+    ///
+    /// # Errors
+    /// If changes that the worker has handed over are lost. The next worker writes them again.
     async fn receive_changes(
         &self,
         number: u64,
         written: Result<Written, String>,
         states: &RefCell<StatePipes>,
-    ) {
-        let Some(reader) = states.borrow_mut().take(SnapshotId::Core(number)) else { return };
-        let changes = match reader.finish(written).await {
-            Ok(state) if state.has_sets => Ok(None),
-            Ok(state) => decode_changes(state.bytes).await.map(Some),
-            Err(reason) => Err(reason),
+    ) -> Result<(), String> {
+        let Some(reader) = states.borrow_mut().take(SnapshotId::Core(number)) else {
+            return Ok(());
         };
-        let saved = match changes {
-            Ok(Some(changes)) => {
+        let saved = match written {
+            Err(reason) => SavedChanges::Failed(reason.into()),
+            Ok(Written { has_sets: true, .. }) => SavedChanges::Incomplete,
+            Ok(_) => {
+                let changes = decode_changes(reader.finish(written).await?.bytes).await?;
                 SavedChanges::Complete(self.tables.keep(&self.code.classes()), changes)
             }
-            Ok(None) => SavedChanges::Incomplete,
-            Err(reason) => SavedChanges::Failed(reason.into()),
         };
         let event = self.journal.borrow_mut().receive_changes(number, saved);
         self.deliver(event);
         self.free_outdated();
         self.changed.notify_one();
+        Ok(())
     }
 
     /// Frees old states in another thread: for hundreds of megabytes, this takes tens of
@@ -246,8 +253,8 @@ impl Host {
         // No request that begins until the next check can exceed its timeout before.
         let shortest = apply_timeout.min(load_timeout);
         let now = Instant::now();
-        if self.tables.is_reading() {
-            self.journal.borrow_mut().restart_timeout(now);
+        if let Some(read) = self.tables.last_read(now) {
+            self.journal.borrow_mut().restart_timeout(read);
         }
         let journal = self.journal.borrow();
         let left = journal.time_left(now).unwrap_or(shortest);
