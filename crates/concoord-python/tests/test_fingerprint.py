@@ -216,7 +216,7 @@ def test_restore_takes_the_rule_from_the_backup_or_from_its_option(
         restored.restore(folder / "backup", name, folder, *([] if is_saved else patch))
         restored.start(NAME, folder=make_shop(tmp_path / "other", price="1.0.2"))
         with concoord.connect(restored.bootstrap) as shop:
-            assert shop.migrations() == (0 if is_saved else 1)
+            assert shop.migrations() == 0, "no file has changed"
 
 
 def test_patch_release_with_other_results_is_reported_as_divergence(
