@@ -34,7 +34,8 @@
 //!
 //! - The replica crashes: it starts from the last stored checkpoint, and applies the log after it.
 //! - The worker crashes: a new one starts from its last complete checkpoint, once that is stored.
-//! - An object can't be encoded: the checkpoint is incomplete, and the log stays.
+//! - An object can't be encoded, or workers crash at it: the checkpoint is incomplete, and the log
+//!   stays. If that happens on one replica only, its sets may differ. The divergence check finds that.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
 //!   replica takes no further calls.
 
@@ -72,6 +73,8 @@ pub(super) struct Checkpoints {
     installing: Option<u64>,
     /// The index of the state in the store, if that belongs to this log.
     stored: Option<u64>,
+    /// Whether a worker may wait for the store. The log may have removed the last one already.
+    has_asked_worker: bool,
     schedule: Schedule,
 }
 
@@ -167,6 +170,7 @@ impl Checkpoints {
         let (state, changes) = parts.machine.checkpoint(index);
         self.open.push_back(Open { number, index, term, state, changes, has_worker });
         if has_worker {
+            self.has_asked_worker = true;
             parts.actions.push(Action::Worker(WorkerAction::SaveChanges(number)));
         }
     }
@@ -235,7 +239,7 @@ impl Checkpoints {
             return false;
         };
         self.stored = Some(index);
-        let for_worker = number.filter(|_| parts.machine.has_worker());
+        let for_worker = number.filter(|_| self.has_asked_worker);
         parts.actions.extend(for_worker.map(|number| Action::Worker(WorkerAction::Stored(number))));
         true
     }
