@@ -121,11 +121,10 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     }
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
+    let named = plan.named.join(" and ");
     let text = match (requests.is_empty(), options.dry_run) {
         (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
-        (true, _) => {
-            format!("the cluster already runs this version of {}", plan.named.join(" and "))
-        }
+        (true, _) => format!("the cluster already runs this version of {named}"),
         (false, true) => format!("an upgrade would {steps}"),
         (false, false) => {
             if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
