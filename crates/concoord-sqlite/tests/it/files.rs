@@ -5,11 +5,11 @@ use std::process::Command;
 use std::{env, fs};
 
 use concoord_store::backend::Backend;
-use concoord_store::{Checkpoint, NamedChanges, Store, StoreError, Table, Tables};
+use concoord_store::{NamedChanges, Store, StoreError, Table, Tables};
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Folder, fill, head, read, verify};
+use crate::support::{Folder, drop_tables, fill, head, read, verify};
 
 #[test]
 fn first_transaction_creates_private_files() {
@@ -65,7 +65,7 @@ fn space_of_deleted_tables_is_used_again() {
         let store = folder.store();
         fill(&store, 0..2500, 300).unwrap();
         fill(&store, [9999], 1_500_000).unwrap();
-        store.commit(&Checkpoint::default()).unwrap();
+        drop_tables(&store);
         while store.delete_unused().unwrap() {}
         drop(store);
         folder.bytes("store")

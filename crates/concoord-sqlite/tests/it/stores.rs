@@ -10,8 +10,8 @@ use concoord_store::{Checkpoint, NamedChanges, Store, StoreError, Table, Tables,
 use fastrand::Rng;
 
 use crate::support::{
-    Place, Records, State, change, fill, head, key, keys, next_checkpoint, noise, read, seeds,
-    verify,
+    Place, Records, State, change, drop_tables, fill, head, key, keys, next_checkpoint, noise,
+    read, seeds, verify,
 };
 
 with_each_backend! {
@@ -21,6 +21,7 @@ with_each_backend! {
     changed_record_is_neither_read_nor_replaced,
     written_keys_include_the_cleared_ones,
     table_is_deleted_only_after_its_last_handle,
+    checkpoint_before_the_head_changes_nothing,
     large_values_come_back_whole,
     dropped_transaction_changes_nothing,
     views_in_other_threads_see_whole_commits,
@@ -217,7 +218,7 @@ fn table_is_deleted_only_after_its_last_handle(place: Place) {
     fill(&store, 0..2500, 1).unwrap();
     let table = head(&store).tables()["t"].clone();
     assert!(store.verify_page().unwrap());
-    store.commit(&Checkpoint::default()).unwrap();
+    drop_tables(&store);
     assert!(!store.delete_unused().unwrap());
     assert!(store.reader().unwrap().get(&table, &[0; 4]).unwrap().is_some());
     drop(table);
@@ -225,6 +226,17 @@ fn table_is_deleted_only_after_its_last_handle(place: Place) {
     assert!((2..2500).contains(&backend.records()), "each transaction is short");
     while store.delete_unused().unwrap() {}
     assert_eq!(backend.records(), 1);
+}
+
+fn checkpoint_before_the_head_changes_nothing(place: Place) {
+    let store = place.store();
+    let mut overtaken = next_checkpoint(&store).unwrap();
+    overtaken.tables.entry("t".into()).or_default();
+    overtaken.changes.of("t").put("key", 1, "old");
+    (0..2).for_each(|key| fill(&store, [key], 1).unwrap());
+    let before = read(&head(&store));
+    store.commit(&overtaken).unwrap();
+    assert_eq!((store.head().unwrap().unwrap().index, read(&head(&store))), (2, before));
 }
 
 fn large_values_come_back_whole(place: Place) {

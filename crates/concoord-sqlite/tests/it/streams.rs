@@ -64,7 +64,7 @@ fn import_has_the_state_at_the_start_of_the_export(place: Place) {
         }
         let tables = import.finish().unwrap().tables().clone();
         assert_eq!(read(&head(&to)), before);
-        to.commit(&Checkpoint { tables, ..Checkpoint::default() }).unwrap();
+        to.commit(&Checkpoint { tables, ..next_checkpoint(&to).unwrap() }).unwrap();
         assert!(read(&head(&to)) == state);
         verify(&to).unwrap();
     });

@@ -192,6 +192,12 @@ pub(crate) fn next_checkpoint(store: &Store) -> Result<Checkpoint, StoreError> {
     Ok(Checkpoint { index, tables, ..Checkpoint::default() })
 }
 
+/// Commits a state without tables.
+pub(crate) fn drop_tables(store: &Store) {
+    let index = next_checkpoint(store).unwrap().index;
+    store.commit(&Checkpoint { index, ..Checkpoint::default() }).unwrap();
+}
+
 pub(crate) fn head(store: &Store) -> View {
     store.head().unwrap().unwrap().view
 }
