@@ -21,6 +21,15 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} can't save its Python objects, so backups and joins fail: `concoord status` has the reason"
+      - alert: ConcoordQuotaNearlyReached
+        expr: max by (quota) (concoord_quota_used_bytes / concoord_quota_bytes) > 0.8
+        for: 1m
+        annotations:
+          summary: "The cluster uses {{ $value | humanizePercentage }} of its {{ $labels.quota }} quota: delete data, or raise it with `concoord quota`"
+      - alert: ConcoordOverQuota
+        expr: max(concoord_quota_refusing) > 0
+        annotations:
+          summary: "The cluster refuses calls that add data: delete some, or raise the quota with `concoord quota`"
       - alert: ConcoordFrequentElections
         expr: max(increase(concoord_leader_changes_total[15m])) > 5
         for: 5m

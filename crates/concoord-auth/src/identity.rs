@@ -80,16 +80,16 @@ impl Identity {
         }
     }
 
-    /// Checks whether this identity may list objects, which needs the right to read all of them.
+    /// Checks whether this identity has a right for all objects, as it needs to list them.
     ///
     /// # Errors
     /// If a client lacks the right.
-    pub fn check_list(&self) -> Result<(), MissingRight> {
+    pub fn check_all(&self, right: Right) -> Result<(), MissingRight> {
         match self {
-            Self::Client { name, rights, until, .. } if !rights.allows_reading_all() => {
+            Self::Client { name, rights, until, .. } if !rights.allows_all(right) => {
                 Err(MissingRight {
-                    missing: "read *".into(),
-                    command: command(name, rights, *until, Right::Read, "*"),
+                    missing: format!("{} *", right.name()),
+                    command: command(name, rights, *until, right, "*"),
                     client: name.clone(),
                 })
             }

@@ -82,11 +82,13 @@ impl Rights {
         granted.any(|(_, pattern)| pattern.matches(class, object, method))
     }
 
-    /// Returns whether one pattern matches all methods of all objects.
-    pub(crate) fn allows_reading_all(&self) -> bool {
-        self.iter().any(|(_, Pattern { class, object, method, .. })| {
-            [class, object, method].iter().all(|wildcard| wildcard.0 == ["", ""])
-        })
+    /// Returns whether one pattern gives the right for all methods of all objects.
+    pub(crate) fn allows_all(&self, right: Right) -> bool {
+        self.iter().filter(|(granted, _)| *granted >= right).any(
+            |(_, Pattern { class, object, method, .. })| {
+                [class, object, method].iter().all(|wildcard| wildcard.0 == ["", ""])
+            },
+        )
     }
 
     /// All rights in the order in which they were added.

@@ -2,6 +2,7 @@
 
 use concoord::Error;
 use concoord_json::to_json;
+use concoord_protocol::quota::is_quota_error;
 use concoord_protocol::value::{Exception, Value};
 use concoord_server::observe::escape;
 
@@ -15,6 +16,7 @@ impl From<Error> for Failure {
             Error::Unreachable { .. } => Exit::Unreachable,
             Error::Lost { .. } => Exit::Lost,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
+            Error::Raised(exception) if is_quota_error(exception) => Exit::Refused,
             Error::Raised(_) => Exit::Raised,
             Error::Refused(_) | Error::Denied(_) | Error::Refusal(_) => Exit::Refused,
             Error::Decode(_) | Error::Closed => Exit::Failed,

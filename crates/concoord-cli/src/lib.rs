@@ -33,6 +33,7 @@ mod objects;
 mod output;
 mod parse;
 mod python;
+mod quota;
 mod rebuild;
 mod replica;
 mod replica_connection;
@@ -93,6 +94,8 @@ enum Command {
     Status(status::Options),
     /// List, add, remove or promote members of a cluster
     Members(members::Options),
+    /// Show how much a cluster holds and may hold, or change its quotas
+    Quota(quota::Options),
     /// Continue a cluster with one replica if the others will never return
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
@@ -207,6 +210,7 @@ fn run(
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Members(options)) => members::run(&options),
+        Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Call(options)) => call::run(&options),
         Some(Command::Classes(options)) => classes::run(&options),

@@ -16,6 +16,7 @@ use concoord_core::builtin;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::quota::ChosenQuotas;
 use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
 use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
@@ -32,7 +33,7 @@ use super::cluster_options::{KeyOption, with_key};
 use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::parse::{cache_limit, package_rule, seconds};
+use super::parse::{cache_limit, package_rule, quota, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
@@ -98,6 +99,13 @@ pub(crate) struct Options {
     /// The memory for Python objects that are not in use [default: 128MiB]
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,
+    /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    quota: Option<u64>,
+    /// How much memory the data of a new cluster may take on each replica [default: a third of the
+    /// memory]
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    memory_quota: Option<u64>,
     /// How long a client may be silent before its session expires [default: 10]
     #[arg(long, value_parser = seconds, value_name = "SECONDS")]
     session_timeout: Option<Duration>,
@@ -116,7 +124,7 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "cache", "session_timeout", "dead_timeout",
-            "peer_death"
+            "peer_death", "quota", "memory_quota"
         ]
     )]
     witness: bool,
@@ -409,6 +417,7 @@ fn configure(
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
+    config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     config.learner = options.learner;
     if let Some(boot) = boot {
         config.join(boot);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use concoord::{Attempts, Error, Status, status_of};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
@@ -16,6 +17,7 @@ use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{grouped, say_result, table};
 use super::parse::{addresses, seconds};
+use super::quota;
 use super::replica_connection::ReplicaConnection;
 use super::time_text::{ago, in_words, utc};
 
@@ -37,13 +39,15 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut divergences = Vec::new();
-    show_cluster(&options.cluster.bootstrap(), options.timeout, |view, classes, answers| {
+    let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
+    show_cluster(&boot, timeout, |view, classes, answers| {
         divergences = find_divergences(view, answers);
-        say_result(
-            options.json,
-            &to_json(view, classes, answers),
-            &to_text(view, classes, answers),
-        );
+        let quotas = able_member(&boot, answers).and_then(|it| quota::ask(&it, timeout).ok()?);
+        let mut json = to_json(view, classes, answers);
+        if let Json::Object(fields) = &mut json {
+            fields.insert("quotas".into(), quotas.as_ref().map(quota::to_json).into());
+        }
+        say_result(options.json, &json, &to_text(view, classes, quotas.as_ref(), answers));
     })?;
     if divergences.is_empty() {
         return Ok(());
@@ -142,17 +146,21 @@ pub(crate) fn show_cluster(
 /// Asks a member for the classes that are not built in. It opens no session, so that looking at a
 /// cluster writes nothing. Returns `None` if no member is ready that knows the request.
 fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Option<Vec<String>> {
-    let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
-    let able = statuses
-        .filter(|it| it.ready && !it.replica.witness && it.replica.versions.max >= Version::V2);
-    let address = &able.max_by_key(|status| status.applied)?.replica.address;
-    let mut connection = ReplicaConnection::open(&with_address(boot, address), timeout).ok()?;
+    let mut connection = ReplicaConnection::open(&able_member(boot, answers)?, timeout).ok()?;
     connection.send(&Request::ClassNames).ok()?;
     loop {
         if let Answer::ClassNames(names) = connection.receive(timeout).ok()? {
             return Some(names);
         }
     }
+}
+
+/// Returns the bootstrap of a ready member that knows the requests of version 2.
+fn able_member(boot: &str, answers: &[Answered<'_>]) -> Option<String> {
+    let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
+    let able = statuses
+        .filter(|it| it.ready && !it.replica.witness && it.replica.versions.max >= Version::V2);
+    Some(with_address(boot, &able.max_by_key(|status| status.applied)?.replica.address))
 }
 
 /// Names the default class, unless it was removed, and the first of the others.
@@ -247,7 +255,12 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
     view.member(latest.leader?).map(|member| &member.address)
 }
 
-fn to_text(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) -> String {
+fn to_text(
+    view: &View,
+    classes: Option<&[String]>,
+    quotas: Option<&QuotaStatus>,
+    answers: &[Answered<'_>],
+) -> String {
     let leader = leader(view, answers);
     let head = [
         "REPLICA", "ROLE", "APPLIED", "DIGEST", "SESSIONS", "CLIENTS", "CALLS", "CALLS/S", "UP", "",
@@ -280,11 +293,14 @@ fn to_text(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) ->
         rows.push(row);
     }
     let divergences = find_divergences(view, answers);
-    let summary = if divergences.is_empty() {
+    let mut summary = if divergences.is_empty() {
         "divergence: none found".to_owned()
     } else {
         format!("DIVERGED  {}", list(&divergences))
     };
+    if let Some(quotas) = quotas {
+        summary += &format!("\n{}", quota::to_line(quotas));
+    }
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
     let mut text = format!(
@@ -471,7 +487,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
-        assert_eq!(to_text(&view, None, &answers), expected);
+        assert_eq!(to_text(&view, None, None, &answers), expected);
         let json = to_json(&view, None, &answers);
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
@@ -501,7 +517,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let reported = answers("objects diverged", 0, 12);
         assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
         let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
-        assert!(to_text(&view, None, &reported).contains(line));
+        assert!(to_text(&view, None, None, &reported).contains(line));
     }
 
     #[test]
@@ -518,7 +534,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             removed(7, 2, RemovalReason::Silent),
             removed(8, 25, RemovalReason::Left),
         ];
-        let text = to_text(&view, None, &[]);
+        let text = to_text(&view, None, None, &[]);
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
         assert_eq!(rows.len(), 1, "{text}");
         assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
@@ -539,7 +555,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         view.members[1].0.witness = true;
         let witness = view.members[1].0.clone();
         let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
-        let text = to_text(&view, None, &answers);
+        let text = to_text(&view, None, None, &answers);
         let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
         let json = to_json(&view, None, &answers);

@@ -22,6 +22,8 @@ mod idempotency;
 mod objects;
 mod pending_upgrade;
 mod queries;
+mod quota_rules;
+mod quota_state;
 mod records;
 pub(crate) mod session;
 mod state;
@@ -44,6 +46,7 @@ use concoord_protocol::code::{Code, Migration, UpgradeError};
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::PerQuota;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
 use concoord_store::Changes;
@@ -57,6 +60,7 @@ pub(crate) use self::encoding::CapturedState;
 use self::hosted_steps::HostedSteps;
 pub(crate) use self::hosted_steps::StepResult;
 use self::objects::Objects;
+use self::quota_state::Quotas;
 pub(crate) use self::records::TABLE;
 use self::records::{Loading, Saving};
 use self::session::{Admission, CallStatus};
@@ -143,6 +147,13 @@ impl Machine {
         }
     }
 
+    /// Sets the quotas of a new cluster, unless it has version 1.
+    pub(crate) fn set_first_quotas(&mut self, limits: PerQuota) {
+        if self.state.has_store() {
+            self.state.quotas.set_first(limits);
+        }
+    }
+
     /// Keeps the objects and sessions of the backup that was just restored, but takes the members of
     /// that view.
     pub(crate) fn continue_backup(&mut self, own: View, wall_ms: u64) {
@@ -155,6 +166,8 @@ impl Machine {
         };
         // Its operator has gone. A backup has no deferred steps.
         self.state.upgrade = None;
+        // These were chosen for other hosts.
+        self.state.quotas = Quotas::default();
         self.state.skip_lost_steps(wall_ms.max(self.state.time_ms));
     }
 
@@ -299,6 +312,8 @@ impl Machine {
             Command::PauseForUpgrade(_) => upgrade_steps::pause(at, steps),
             Command::EndUpgrade(_, Ok(())) => upgrade_steps::commit(at, steps, objects)?,
             Command::EndUpgrade(_, Err(error)) => steps.abort_upgrade(at, error),
+            Command::FirstQuotas(limits) => at.state.quotas.set_first(limits),
+            Command::Usage(checkpoint, usage) => at.state.quotas.report(checkpoint, usage),
             // The timers of the other objects have fired in `begin`.
             Command::Wake => steps.send_internal(at, HostedStep::Wake),
         }
@@ -412,6 +427,11 @@ impl Machine {
     /// Returns the progress of the worker.
     pub(crate) const fn steps(&self) -> &HostedSteps {
         &self.steps
+    }
+
+    /// Returns the number of items in the containers of this process.
+    pub(crate) const fn items(&self) -> u64 {
+        self.objects.items as u64
     }
 
     /// Returns the registry of this replica.

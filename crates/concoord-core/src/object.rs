@@ -294,6 +294,12 @@ pub trait Object: Restore + Send {
         self.snapshot()
     }
 
+    /// Returns how many items a container has. The memory quota then counts them before they are
+    /// saved. This runs around each step, so it must be fast.
+    fn items(&self) -> usize {
+        0
+    }
+
     /// Gives a new object the state that [`Object::save`] has returned last, and its items.
     ///
     /// # Errors

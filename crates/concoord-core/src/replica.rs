@@ -65,7 +65,8 @@ use concoord_protocol::view::ReplicaId;
 
 use self::base::{Actions, Base, Phase};
 pub use self::events::{
-    Action, CodeAction, Config, Contact, Event, SavedChanges, StopReason, StoreAction, WorkerAction,
+    Action, CodeAction, Config, Contact, Event, QuotaConfig, SavedChanges, StopReason, StoreAction,
+    WorkerAction,
 };
 use self::health::{Health, RecoveryAction};
 use self::membership::Membership;
@@ -221,6 +222,7 @@ impl Replica {
             request if self.base.is_witness() || self.has_wrong_state() => {
                 self.refuse(connection, &request);
             }
+            Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
             Request::KeepAlive(session) => match self.not_ready() {
                 Some(reason) => {
                     // No read index can be confirmed now. The client is active nevertheless, so its
@@ -437,6 +439,9 @@ impl Replica {
             health.forget_others(base.view());
             let recovery = health.report_crash(base.facts(), actions);
             self.perform(recovery);
+        }
+        if let Some(command) = self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
+            self.requests.enqueue(command);
         }
         self.membership.tick(self.base.facts(), &mut self.actions);
         if self.base.facts().has_serving_leader() {

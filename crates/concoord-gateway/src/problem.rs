@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use concoord::{Error, Exception, Refusal};
 use concoord_json::AsJson;
+use concoord_protocol::quota::is_quota_error;
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use serde::Serialize;
@@ -31,6 +32,7 @@ pub(crate) enum ProblemKind {
     ObjectCrashed,
     Unavailable,
     UnknownOutcome,
+    Full,
 }
 
 #[derive(Debug)]
@@ -79,6 +81,7 @@ impl ProblemKind {
             Self::ObjectCrashed => (500, "object-crashed", "The call crashed its object"),
             Self::Unavailable => (503, "unavailable", "The cluster can't be reached"),
             Self::UnknownOutcome => (504, "unknown-outcome", "The call may have run"),
+            Self::Full => (507, "full", "The cluster is above a quota for its data"),
         }
     }
 
@@ -131,8 +134,10 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let kind = match &error {
             Error::Raised(exception) => {
+                let kind =
+                    if is_quota_error(exception) { ProblemKind::Full } else { ProblemKind::Raised };
                 let exception = Some(Box::new(exception.clone()));
-                return Self { exception, ..ProblemKind::Raised.with(error) };
+                return Self { exception, ..kind.with(error) };
             }
             Error::Refusal(refusal) => ProblemKind::of_refusal(refusal),
             Error::Encode(_) => ProblemKind::BadRequest,

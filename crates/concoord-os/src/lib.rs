@@ -13,6 +13,7 @@
 //! | [`is_from_terminal`] | the kernel is the sender | the process is in the foreground, and the sender outside its session |
 //! | [`Event`] | an eventfd | a pipe |
 //! | [`resident_bytes`] | `/proc` | the process table |
+//! | [`memory_limit`] | the host, control groups and resource limits | the host and `RLIMIT_DATA` |
 //! | [`open_direct`] | `O_DIRECT` and `O_DSYNC` | fails, so the caller writes and syncs |
 //! | [`abstract_address`] | an abstract socket address | fails |
 //! | [`preallocate`] | `fallocate` | does nothing |
@@ -44,8 +45,9 @@ use self::portable as system;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, connect_locally, descendants,
     disable_address_randomization, is_from_terminal, kill_first_without_memory, listen_locally,
-    open_direct, own_identity, preallocate, resident_bytes, set_pipe_size, set_thread_priority,
-    set_unacknowledged_timeout, signal_on_parent_death, track_descendants, watch_exit,
+    memory_limit, open_direct, own_identity, preallocate, resident_bytes, set_pipe_size,
+    set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
+    watch_exit,
 };
 
 /// Maximum connections that a local socket has not accepted yet.

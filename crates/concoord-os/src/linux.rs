@@ -1,5 +1,7 @@
 //! The functions of this crate on Linux.
 
+mod memory;
+
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,6 +27,7 @@ use rustix::process::{
 };
 use socket2::SockRef;
 
+pub use self::memory::memory_limit;
 use crate::{BACKLOG, ProcessIdentity, add_descendants};
 
 /// Whether this build uses the portable alternatives.

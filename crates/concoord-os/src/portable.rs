@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, getpgrp, getpid, getppid, getsid, kill_proces
 use rustix::termios::tcgetpgrp;
 
 pub use self::private_folder::{connect_locally, listen_locally, own_identity, watch_exit};
-pub use self::process_table::{descendants, resident_bytes, track_descendants};
+pub use self::process_table::{descendants, memory_limit, resident_bytes, track_descendants};
 
 /// Whether this build uses the portable alternatives.
 pub const IS_PORTABLE: bool = true;

@@ -8,7 +8,7 @@ mod stubs;
 use std::sync::LazyLock;
 
 pub use self::declaration::{Declaration, Declarations};
-pub use self::role::{Owner, Role, SessionRule};
+pub use self::role::{Growth, Owner, Role, SessionRule};
 use crate::interface::Interface;
 
 // The classes for which the Rust client has a `ResourceKind`. A new class needs no constant here.

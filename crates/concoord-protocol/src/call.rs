@@ -200,6 +200,8 @@ pub enum Access {
     Revoke,
     /// The call reads or replaces the code of the hosted classes.
     Code,
+    /// The call changes the quotas.
+    Quotas,
 }
 
 /// How a call ended.

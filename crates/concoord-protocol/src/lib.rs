@@ -15,6 +15,7 @@ pub mod limits;
 pub mod message;
 pub mod operation;
 pub mod package_rule;
+pub mod quota;
 pub mod value;
 pub mod version;
 pub mod view;

@@ -40,10 +40,13 @@ pub enum Operation {
     /// committed. Otherwise it raises `RuntimeError` with the text of an
     /// [`UpgradeError`](crate::code::UpgradeError).
     Upgrade,
+    /// Changes the quotas, with [these arguments](crate::quota::ChosenQuotas::to_arguments). A
+    /// cluster of version 1 has no such operation.
+    SetQuotas,
 }
 
 impl Operation {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -56,6 +59,7 @@ impl Operation {
         Self::GetOutcome,
         Self::Revoke,
         Self::Upgrade,
+        Self::SetQuotas,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -83,13 +87,22 @@ impl Operation {
             Self::GetOutcome => "__concoordoutcome__",
             Self::Revoke => "__concoordrevoke__",
             Self::Upgrade => "__concoordupgrade__",
+            Self::SetQuotas => "__concoordquotas__",
         }
     }
 
     /// Returns whether the operation changes nothing, and so needs no log entry.
     #[must_use]
     pub const fn is_read_only(self) -> bool {
-        !matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Revoke | Self::Upgrade)
+        !matches!(
+            self,
+            Self::Create
+                | Self::Remove
+                | Self::Watch
+                | Self::Revoke
+                | Self::Upgrade
+                | Self::SetQuotas
+        )
     }
 
     /// Returns whether the operation concerns the object of the call, and not the whole cluster.
@@ -116,6 +129,7 @@ impl Operation {
             Self::ListObjects | Self::ListHeld | Self::ListClasses => Access::List,
             Self::Revoke => Access::Revoke,
             Self::GetCode | Self::Upgrade => Access::Code,
+            Self::SetQuotas => Access::Quotas,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A running replica: its configuration, the task that drives it, and how other tasks reach it.
 
 pub mod config;
+mod default_quotas;
 #[cfg(feature = "dns")]
 pub(crate) mod dns_publishers;
 pub(crate) mod driver;

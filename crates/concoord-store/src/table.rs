@@ -10,6 +10,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::backend::{Record, StoreError, TableId};
 
+/// See [`Summary::large_bytes`].
+const LARGE_VALUE_BYTES: usize = 512 << 10;
+
 /// Tables by their names.
 pub type Tables = BTreeMap<String, Table>;
 
@@ -82,6 +85,8 @@ pub struct Summary {
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
+    /// Bytes of the values above 512 KiB. The worker may keep their objects in memory for good.
+    pub large_bytes: u64,
     /// The sum of the hashes of their keys and versions. Replicas compare it. They can't compare
     /// values, since equal objects may have different encodings.
     pub digest: u64,
@@ -101,6 +106,9 @@ impl Summary {
     fn combine(&mut self, key: &[u8], record: &Record, operation: fn(u64, u64) -> u64) {
         self.records = operation(self.records, 1);
         self.bytes = operation(self.bytes, (key.len() + record.value.len()) as u64);
+        if record.value.len() > LARGE_VALUE_BYTES {
+            self.large_bytes = operation(self.large_bytes, record.value.len() as u64);
+        }
         self.digest = operation(self.digest, xxh3_64_with_seed(key, record.version));
         self.checksums = operation(self.checksums, record.checksum.into());
     }

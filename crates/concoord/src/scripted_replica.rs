@@ -177,6 +177,7 @@ impl ClientConnection {
                 | Request::Status
                 | Request::Admin(_)
                 | Request::ClassNames
+                | Request::Quotas
                 | Request::Keys(_)
                 | Request::Backup => {
                     panic!("not part of this script")

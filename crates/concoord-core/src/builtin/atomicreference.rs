@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::stored_value::StoredValue;
-use crate::object::BoundCall;
-use crate::object::{Context, Object, Output, Reply};
+use super::tracker::INVALID_ITEMS;
+use crate::error::RestoreError;
+use crate::object::{BoundCall, Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.atomicreference.AtomicReference";
@@ -79,6 +80,18 @@ impl Object for AtomicReference {
             "get" => Ok(self.value.output()),
             _ => Err(call.not_implemented()),
         }
+    }
+
+    /// The value is an item, so that a store in memory shares its bytes.
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        changes.push(ItemChange::Put(Vec::new(), (&self.value).into()));
+        Vec::new()
+    }
+
+    fn load(&mut self, _state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        let (_, value) = items.next().ok_or(INVALID_ITEMS)?;
+        self.value = value.try_into().map_err(|_| INVALID_ITEMS)?;
+        Ok(())
     }
 
     fn is_initial(&self) -> bool {

@@ -145,6 +145,10 @@ impl Object for MembershipObject {
         vec![("members", self.members.len().into())]
     }
 
+    fn items(&self) -> usize {
+        self.members.len()
+    }
+
     fn is_initial(&self) -> bool {
         self.members.is_empty()
     }

@@ -276,6 +276,10 @@ impl Object for LockingQueue {
         ]
     }
 
+    fn items(&self) -> usize {
+        self.free.len() + self.leased.len()
+    }
+
     fn is_initial(&self) -> bool {
         self.free.is_empty() && self.leased.is_empty() && self.getting.is_empty()
     }

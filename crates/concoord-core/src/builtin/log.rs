@@ -116,6 +116,10 @@ impl Object for LogObject {
         })
     }
 
+    fn items(&self) -> usize {
+        self.entries.len()
+    }
+
     fn is_initial(&self) -> bool {
         self.first == 0 && self.entries.len() == 0
     }

@@ -288,6 +288,10 @@ impl Object for Map {
         vec![("keys", self.entries.len().into())]
     }
 
+    fn items(&self) -> usize {
+        self.entries.len()
+    }
+
     fn is_initial(&self) -> bool {
         self.entries.is_empty()
     }

@@ -377,6 +377,10 @@ impl<S: ItemStore> Object for Queue<S> {
         ]
     }
 
+    fn items(&self) -> usize {
+        self.items.len()
+    }
+
     fn is_initial(&self) -> bool {
         self.maxsize == 0
             && self.unfinished == 0

@@ -8,6 +8,7 @@ use std::fmt;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, SessionId};
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
+use concoord_protocol::quota::PerQuota;
 use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,10 @@ pub enum Command {
     EndUpgrade(UpgradeId, Result<(), UpgradeError>),
     /// Defer the steps of hosted objects until this upgrade ends. No effect unless it is pending.
     PauseForUpgrade(UpgradeId),
+    /// Set the quotas of a state from version 1 or from a backup. No effect if it has some.
+    FirstQuotas(PerQuota),
+    /// Refuse calls by this usage, which the leader had at the checkpoint with that index.
+    Usage(u64, PerQuota),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -96,6 +101,8 @@ impl Command {
             | Self::Cancel(_)
             | Self::EndUpgrade(..)
             | Self::PauseForUpgrade(_)
+            | Self::FirstQuotas(_)
+            | Self::Usage(..)
             | Self::Wake => 32,
         }
     }
@@ -117,6 +124,8 @@ impl fmt::Display for Command {
             Self::Skip(step) => write!(f, "skip {step}"),
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
+            Self::FirstQuotas(_) => f.write_str("set the first quotas"),
+            Self::Usage(checkpoint, _) => write!(f, "report the usage at {checkpoint}"),
             Self::Wake => f.write_str("fire timers"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),

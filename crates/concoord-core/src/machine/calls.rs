@@ -1,5 +1,5 @@
-//! The way of a call that is to run: finds its class, checks its guard and its key, and passes it to
-//! its object or carries out its operation.
+//! The way of a call that is to run: finds its class, checks its guard, its key and the quotas, and
+//! passes it to its object or carries out its operation.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::directory::ObjectId;
 use super::hosted_steps::HostedSteps;
 use super::objects::{Objects, logged_result_limit};
 use super::state::State;
-use super::{queries, upgrade_steps, version1, watch_calls};
+use super::{queries, quota_rules, upgrade_steps, version1, watch_calls};
 
 /// What a call asks for.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ pub(super) fn run(
     let catalog = Arc::clone(&at.state.catalog);
     let target = match admit(at.state, &catalog, objects, &call) {
         Ok(target) => target,
-        Err(refusal) => return at.refuse(call.id(), refusal),
+        Err(refusal) => return at.finish(call.id(), refusal),
     };
     match target {
         Target::Method(class) | Target::Operation(Operation::Create, Some(class))
@@ -80,6 +80,7 @@ pub(super) fn run(
                 }
                 (Operation::Remove, Some(class)) => remove(at, objects, steps, class, &call.object),
                 (Operation::Revoke, _) => revoke(at.state, &arguments),
+                (Operation::SetQuotas, _) => at.state.quotas.change(&arguments),
                 _ if operation.must_bypass_log() => {
                     Err(Exception::builtin("TypeError", "this read must bypass the log"))
                 }
@@ -119,17 +120,25 @@ fn admit<'a>(
     catalog: &'a Catalog,
     objects: &Objects,
     call: &Call,
-) -> Result<Target<'a>, Refusal> {
+) -> Result<Target<'a>, Outcome> {
     let target = target(state, catalog, objects, call);
     let is_read_only = || target.as_ref().is_ok_and(|target| target.is_read_only(&call.method));
-    let Some(key) = call.idempotency_key.filter(|_| !is_read_only()) else {
-        return check_guard(state, objects, call).and(target);
+    let key = call.idempotency_key.filter(|_| !is_read_only());
+    let check = |state: &State| {
+        let target = check_guard(state, objects, call).and(target).map_err(Outcome::Refused)?;
+        match target {
+            Target::Method(class) | Target::Operation(Operation::Create, Some(class)) => {
+                quota_rules::check(state, objects, class, call).map_or(Ok(target), Err)
+            }
+            Target::Operation(..) => Ok(target),
+        }
     };
-    // Look for the key before the guard is checked: the first call may have run while the fencing
-    // token was valid.
+    let Some(key) = key else { return check(state) };
+    // Look for the key before the guard and the quotas are checked: the first call may have run
+    // while they allowed it.
     let client = state.client_name(call).to_owned();
-    state.idempotency_keys.check(&client, key, call, catalog)?;
-    let target = check_guard(state, objects, call).and(target)?;
+    state.idempotency_keys.check(&client, key, call, catalog).map_err(Outcome::Refused)?;
+    let target = check(state)?;
     state.idempotency_keys.record(&client, key, call, catalog, state.clock_ms);
     Ok(target)
 }
@@ -151,7 +160,7 @@ fn target<'a>(
 ) -> Result<Target<'a>, Refusal> {
     let name = &call.object.class;
     let class = catalog.find(name, objects.classes(), state.view.version);
-    match (Operation::of(&call.method), class) {
+    match (operation_of(state, call), class) {
         (Some(operation), _) if class.is_some() || name.is_empty() && !operation.needs_object() => {
             Ok(Target::Operation(operation, class))
         }
@@ -162,6 +171,11 @@ fn target<'a>(
         }
         (_, Some(class)) => Ok(Target::Method(class)),
     }
+}
+
+/// Returns the operation of a call, if the cluster version has it.
+fn operation_of(state: &State, call: &Call) -> Option<Operation> {
+    Operation::of(&call.method).filter(|it| *it != Operation::SetQuotas || state.has_store())
 }
 
 fn check_method(class: FoundClass<'_>, method: &str) -> Result<(), Refusal> {
@@ -200,7 +214,12 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     }
     at.state.sessions.start(id.session, id.sequence);
     let call = method_call(id, class.name(), call);
-    steps.send(at, if is_create { HostedStep::Create(call) } else { HostedStep::Call(call) });
+    let step = match quota_rules::refusal(at.state) {
+        Some(refusal) => HostedStep::WithoutCreation(call, Box::new(refusal)),
+        None if is_create => HostedStep::Create(call),
+        None => HostedStep::Call(call),
+    };
+    steps.send(at, step);
 }
 
 /// Whether an operation depends on which hosted objects exist. Only the worker knows that.

@@ -29,6 +29,8 @@ pub(crate) struct HostedSteps {
     unfinished: BTreeMap<u64, Unfinished>,
     /// Approximate memory of these steps.
     bytes: usize,
+    /// Bytes of the arguments of all steps so far.
+    sent_bytes: u64,
     /// The last number that was assigned to a step or a read.
     last_number: u64,
     /// The log time at which the next timer of the worker fires, as it reported last.
@@ -111,6 +113,7 @@ impl HostedSteps {
         );
         let number = self.next_number();
         self.bytes += unfinished.bytes + STEP_BYTES;
+        self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.insert(number, unfinished);
         number
     }
@@ -124,7 +127,12 @@ impl HostedSteps {
     /// Forgets all steps, since a snapshot replaces their effects. `due` is when to ask the worker
     /// for its timers.
     pub(super) fn reset(&mut self, due: u64) {
-        *self = Self { last_number: self.last_number, due: Some(due), ..Self::default() };
+        *self = Self {
+            last_number: self.last_number,
+            sent_bytes: self.sent_bytes,
+            due: Some(due),
+            ..Self::default()
+        };
     }
 
     /// Returns the result of a step; `None` if the number belongs to a read.
@@ -203,6 +211,11 @@ impl HostedSteps {
     /// Returns the approximate memory of these steps.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the bytes of the arguments of all steps so far. The number never decreases.
+    pub(crate) const fn sent_bytes(&self) -> u64 {
+        self.sent_bytes
     }
 
     /// Returns the id of the unfinished step with that number.

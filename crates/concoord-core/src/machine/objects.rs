@@ -26,6 +26,8 @@ use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Ste
 pub(super) struct Objects {
     classes: Classes,
     instances: Instances,
+    /// The sum of [`Object::items`], without those that a constructor has added.
+    pub(super) items: usize,
 }
 
 /// The instances.
@@ -33,7 +35,7 @@ impl Objects {
     /// Starts with the first object of a cluster, if its class is in the registry.
     pub(super) fn new(classes: Classes, default_class: &str) -> Self {
         let first = classes.get(default_class).map(|class| (ObjectId::FIRST, class.create()));
-        Self { classes, instances: BTreeMap::from_iter(first).into() }
+        Self { classes, instances: BTreeMap::from_iter(first).into(), items: 0 }
     }
 
     pub(super) const fn classes(&self) -> &Classes {
@@ -42,6 +44,11 @@ impl Objects {
 
     fn get(&self, id: Option<ObjectId>) -> Option<&dyn Object> {
         self.instances.get(&id?).map(AsRef::as_ref)
+    }
+
+    /// Whether the object exists. One that is only watched has an id, but does not.
+    pub(super) fn exists(&self, id: Option<ObjectId>) -> bool {
+        self.get(id).is_some()
     }
 
     /// Creates an object in its initial state; `None` if this program lacks the class.
@@ -90,8 +97,18 @@ impl Objects {
             object.restore(&state)?;
             instances.insert(id, object);
         }
-        self.instances = instances.into();
+        self.replace(instances.into());
         Ok(())
+    }
+
+    fn replace(&mut self, instances: Instances) {
+        self.items = instances.values().map(|object| object.items()).sum();
+        self.instances = instances;
+    }
+
+    fn drop_instance(&mut self, id: ObjectId) {
+        let items = self.instances.remove(&id).map_or(0, |object| object.items());
+        self.items = self.items.saturating_sub(items);
     }
 
     /// Adds the objects that have changed to a checkpoint.
@@ -105,7 +122,7 @@ impl Objects {
         from: Loading<'_>,
         directory: &Directory,
     ) -> Result<(), RestoreError> {
-        self.instances = stored_objects::load(from, directory, &self.classes)?;
+        self.replace(stored_objects::load(from, directory, &self.classes)?);
         Ok(())
     }
 
@@ -124,7 +141,7 @@ impl Objects {
         at.state.waits.remove(id);
         at.state.watches.remove(id);
         at.state.directory.remove(id);
-        self.instances.remove(&id);
+        self.drop_instance(id);
     }
 
     /// Deletes an object in its initial state: the next call creates it again. An object stays if
@@ -142,7 +159,7 @@ impl Objects {
             && waits.is_idle(id)
         {
             state.directory.remove(id);
-            self.instances.remove(&id);
+            self.drop_instance(id);
         }
     }
 }
@@ -236,7 +253,7 @@ impl Objects {
             && let Some(id) = at.state.directory.find(class, &call.object.name)
         {
             // The arguments were refused, so the next attempt must find no object.
-            self.instances.remove(&id);
+            self.drop_instance(id);
             if known.is_none() {
                 at.state.directory.remove(id);
             }
@@ -308,7 +325,9 @@ impl Objects {
         let mut effects = Vec::new();
         let mut context = Context::new(step, call, thread, &mut effects);
         context.is_watched = at.state.watches.count(object) > 0;
+        let items = instance.items();
         let made = run(instance.as_mut(), &mut context);
+        self.items = (self.items + instance.items()).saturating_sub(items);
         at.state.step = context.last_step();
         Some((made, effects))
     }

@@ -16,6 +16,7 @@ use super::catalog::Catalog;
 use super::directory::{Directory, ObjectId};
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
+use super::quota_state::Quotas;
 use super::records::{Loading, Saving};
 use super::waits::{Since, Waits};
 use super::watches::Watches;
@@ -66,6 +67,7 @@ pub(crate) struct State {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) upgrade: Option<PendingUpgrade>,
     pub(super) idempotency_keys: IdempotencyKeys,
+    pub(crate) quotas: Quotas,
 }
 
 impl State {

@@ -25,6 +25,7 @@ use super::catalog::Catalog;
 use super::directory::{Directory, EncodedObjects, ObjectId};
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
+use super::quota_state::Quotas;
 use super::session::Sessions;
 use super::state::State;
 use super::tracked::Tracked;
@@ -240,6 +241,7 @@ impl OldState {
             session_secret: self.session_secret,
             revocations: self.revocations,
             idempotency_keys: self.idempotency_keys,
+            quotas: Quotas::default(),
             directory,
             catalog: Arc::new(catalog),
             upgrade,

@@ -12,6 +12,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
+use concoord_protocol::quota::{ChosenQuotas, PerQuota};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
@@ -63,6 +64,31 @@ pub struct Config {
     /// How long a first replica waits for greetings of a cluster that it belonged to, before it
     /// starts a new one.
     pub greeting: Duration,
+    /// The quotas that this replica gives a cluster which has none.
+    pub quotas: QuotaConfig,
+}
+
+/// How a replica chooses the first quotas of its cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaConfig {
+    /// Those that the operator has named.
+    pub chosen: ChosenQuotas,
+    /// Those that fit the host.
+    pub defaults: PerQuota,
+}
+
+impl QuotaConfig {
+    /// Quotas that are never reached.
+    pub const UNLIMITED: Self = Self {
+        chosen: ChosenQuotas { stored: None, memory: None },
+        defaults: PerQuota { stored: u64::MAX, memory: u64::MAX },
+    };
+
+    /// Returns the quotas for a cluster with that usage. A default leaves it room to grow by half.
+    pub(crate) fn above(self, usage: PerQuota) -> PerQuota {
+        let with_room = |quota| usage.of(quota).saturating_add(usage.of(quota) / 2);
+        self.chosen.or(PerQuota::from_fn(|quota| self.defaults.of(quota).max(with_room(quota))))
+    }
 }
 
 /// Input of a replica.

@@ -129,7 +129,7 @@ impl Requests {
                 Ok(())
             }
             // The replica or the server has answered these.
-            Request::Status | Request::Admin(_) | Request::Keys(_) => Ok(()),
+            Request::Status | Request::Quotas | Request::Admin(_) | Request::Keys(_) => Ok(()),
         };
         if within_limits.is_err() {
             actions.push(Action::Disconnect(connection));

@@ -33,12 +33,14 @@
 mod checkpoints;
 mod digests;
 mod recipients;
+mod usage;
 mod version1;
 mod witness_log;
 
 use std::time::Duration;
 
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
 use concoord_store::Summaries;
 use tracing::Level;
@@ -46,6 +48,7 @@ use tracing::Level;
 use self::checkpoints::Checkpoints;
 use self::digests::Digests;
 use self::recipients::Backup;
+use self::usage::UsageMeter;
 use self::version1::Blocks;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
@@ -69,6 +72,7 @@ pub(crate) struct Snapshots {
     digests: Digests,
     /// The sizes and digests of the tables at the last stored checkpoint.
     summaries: Summaries,
+    meter: UsageMeter,
     blocks: Blocks,
     schedule: SaveSchedule,
     backups: Vec<Backup>,
@@ -313,9 +317,19 @@ impl Snapshots {
         self.digests.report(facts, actions);
     }
 
-    /// Returns the sizes of the tables at the last stored checkpoint.
-    pub(crate) const fn summaries(&self) -> &Summaries {
-        &self.summaries
+    /// Compares the usage with the quotas. Returns the command that a leader must propose, if any.
+    pub(crate) fn measure_usage(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Command> {
+        self.meter.note_changes(facts, actions);
+        self.meter.tick(&self.summaries, &mut self.checkpoints, self.failure.is_some(), facts)
+    }
+
+    /// Returns the quotas and the usage; `None` if the cluster has no quotas.
+    pub(crate) fn quota_status(&self, facts: Facts<'_>) -> Option<QuotaStatus> {
+        usage::status(&self.summaries, facts)
     }
 
     /// Whether the store lags so far that the replica must take no further calls.

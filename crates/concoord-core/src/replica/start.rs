@@ -1,5 +1,6 @@
 //! How a replica gets its first state, unless it joins: from its disk, or by creating a cluster.
 
+use concoord_protocol::quota::PerQuota;
 use concoord_protocol::view::{Cause, Member};
 
 use super::Replica;
@@ -86,6 +87,9 @@ impl Replica {
         let founders =
             founders.map(|founders| (founders, self.peers.founding_version(base.facts())));
         base.machine.found(base.config().session_secret, base.fork(Cause::Started, 0), founders);
+        if backup.is_none() {
+            base.machine.set_first_quotas(base.config().quotas.above(PerQuota::default()));
+        }
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);

@@ -7,7 +7,7 @@ use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
-use concoord_store::Summaries;
+use concoord_protocol::quota::QuotaStatus;
 
 use super::Replica;
 use crate::replica::base::Base;
@@ -116,10 +116,10 @@ impl Replica {
         self.snapshots.failure()
     }
 
-    /// Returns the sizes of the tables in the store at its last checkpoint.
+    /// Returns the quotas, and the usage at the last checkpoint; `None` if the cluster has no quotas.
     #[must_use]
-    pub const fn store_summaries(&self) -> &Summaries {
-        self.snapshots.summaries()
+    pub fn quota_status(&self) -> Option<QuotaStatus> {
+        self.snapshots.quota_status(self.base.facts())
     }
 
     /// Returns the last step up to which the worker has run all steps.

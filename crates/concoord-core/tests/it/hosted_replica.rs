@@ -7,7 +7,9 @@ use bytes::Bytes;
 use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::entry::Command;
 use concoord_core::peer::PeerMessage;
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica, SavedChanges, WorkerAction};
+use concoord_core::replica::{
+    Action, Config, Event, Hosting, QuotaConfig, Replica, SavedChanges, WorkerAction,
+};
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{
     Call, ConnectionId, ObjectName, Origin, Outcome, Refusal, SessionId,
@@ -252,6 +254,7 @@ fn config(durable: bool) -> Config {
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::ZERO,
+        quotas: QuotaConfig::UNLIMITED,
     }
 }
 

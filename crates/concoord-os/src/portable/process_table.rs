@@ -17,7 +17,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Resource, getrlimit};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
 use crate::add_descendants;
@@ -99,6 +99,14 @@ pub fn resident_bytes() -> Option<usize> {
     let details = ProcessRefreshKind::nothing().without_tasks().with_memory();
     table.refresh_processes_specifics(ProcessesToUpdate::Some(&[own_pid()]), false, details);
     table.process(own_pid())?.memory().try_into().ok()
+}
+
+/// Returns the memory of the host, or the limit of this process if that is lower.
+#[must_use]
+pub fn memory_limit() -> u64 {
+    let mut host = System::new();
+    host.refresh_memory();
+    getrlimit(Resource::Data).current.into_iter().fold(host.total_memory(), u64::min)
 }
 
 fn own_pid() -> sysinfo::Pid {

@@ -45,6 +45,11 @@ def _leases(*, release: str) -> Callable[[_M], _M]: ...
 def _needs_session(method: _M) -> _M: ...
 def _needs_session_if(parameter: str) -> Callable[[_M], _M]: ...
 
+# A cluster above a quota refuses these calls: all, or those that would create their object. It
+# allows `__concoordinit__` with small arguments for an existing object, since that empties it.
+def _adds(method: _M) -> _M: ...
+def _adds_if_new(method: _M) -> _M: ...
+
 class _Described:
     def __repr__(self) -> str:
         """Return the state as a str."""
@@ -63,12 +68,15 @@ class Counter:
     """A counter: an int of any size. It starts at 0."""
 
     def __init__(self, value: int = 0) -> None: ...
+    @_adds_if_new
     @_call
     def __concoordinit__(self, value: int = 0) -> None:
         """Reset the counter to `value`."""
+    @_adds_if_new
     @_call
     def increment(self, by: int = 1) -> None:
         """Add `by`."""
+    @_adds_if_new
     @_call
     def decrement(self, by: int = 1) -> None:
         """Subtract `by`."""
@@ -78,30 +86,39 @@ class Counter:
     @_read
     def get(self) -> int:
         """Return the value."""
+    @_adds_if_new
     @_call
     def set(self, value: int) -> None:
         """Set the value."""
+    @_adds_if_new
     @_call
     def increment_and_get(self, by: int = 1) -> int:
         """Add `by` and return the new value."""
+    @_adds_if_new
     @_call
     def decrement_and_get(self, by: int = 1) -> int:
         """Subtract `by` and return the new value."""
+    @_adds_if_new
     @_call
     def get_and_increment(self, by: int = 1) -> int:
         """Add `by` and return the previous value."""
+    @_adds_if_new
     @_call
     def get_and_decrement(self, by: int = 1) -> int:
         """Subtract `by` and return the previous value."""
+    @_adds_if_new
     @_call
     def add_and_get(self, delta: int) -> int:
         """Add `delta` and return the new value."""
+    @_adds_if_new
     @_call
     def get_and_add(self, delta: int) -> int:
         """Add `delta` and return the previous value."""
+    @_adds_if_new
     @_call
     def get_and_set(self, value: int) -> int:
         """Set the value and return the previous one."""
+    @_adds_if_new
     @_call
     def compare_and_set(self, expected: int, new: int) -> bool:
         """Set the value to `new` if it is `expected`. Return whether it was."""
@@ -115,18 +132,22 @@ class AtomicReference:
     """A value of any type. It starts as None."""
 
     def __init__(self, value: object = None) -> None: ...
+    @_adds
     @_call
     def __concoordinit__(self, value: object = None) -> None:
         """Reset the object to `value`."""
     @_read
     def get(self) -> Any:
         """Return the value."""
+    @_adds
     @_call
     def set(self, value: object) -> None:
         """Set the value."""
+    @_adds
     @_call
     def get_and_set(self, value: object) -> Any:
         """Set the value and return the previous one."""
+    @_adds
     @_call
     def compare_and_set(self, expected: object, new: object) -> bool:
         """Set the value to `new` if it equals `expected`. Return whether it did.
@@ -173,9 +194,11 @@ class Queue(_Queue):
     """A queue: first in, first out."""
 
     def __init__(self, maxsize: int = 0) -> None: ...
+    @_adds_if_new
     @_call
     def __concoordinit__(self, maxsize: int = 0) -> None:
         """Empty the queue and set its size. Waiting calls keep waiting."""
+    @_adds
     @_call
     def put(self, item: object, block: bool = True, timeout: float | None = None) -> None:
         """Add an item. If the queue is full, wait for space.
@@ -183,6 +206,7 @@ class Queue(_Queue):
         Raise queue.Full if there is no space after `timeout` seconds, or at once if `block` is
         False.
         """
+    @_adds
     @_call
     def put_nowait(self, item: object) -> None:
         """Add an item. Raise queue.Full if there is no space."""
@@ -196,9 +220,11 @@ class DelayQueue(_Queue):
     @_call
     def __concoordinit__(self) -> None:
         """Empty the queue. Waiting calls keep waiting."""
+    @_adds
     @_call
     def put(self, item: object, delay: float = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
+    @_adds
     @_call
     def put_nowait(self, item: object, delay: float = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
@@ -209,9 +235,11 @@ class LockingQueue:
     @_call
     def __concoordinit__(self) -> None:
         """Empty the queue. Leases expire. Waiting calls keep waiting."""
+    @_adds
     @_call
     def put(self, item: object) -> None:
         """Add an item."""
+    @_adds
     @_call
     def put_all(self, items: list[Any] | tuple[Any, ...]) -> None:
         """Add the items of a list or tuple, in their order."""
@@ -260,10 +288,12 @@ class Map:
     """A dict. 1, 1.0 and True are the same key."""
 
     def __init__(self, items: dict[Any, Any] | None = None) -> None: ...
+    @_adds
     @_call
     def __concoordinit__(self, items: dict[Any, Any] | None = None) -> None:
         """Replace all items by those of `items`."""
     @_needs_session_if("ephemeral")
+    @_adds
     @_call
     def put(
         self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
@@ -274,14 +304,17 @@ class Map:
         key when the caller's session ends. The next `put` replaces both settings.
         """
     @_needs_session_if("ephemeral")
+    @_adds
     @_call
     def put_if_absent(
         self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
     ) -> Any:
         """Set the value of a key if it is absent, and return None. Otherwise return its value."""
+    @_adds
     @_call
     def replace(self, key: object, value: object) -> bool:
         """Set the value of a key if it is present. Return whether it was."""
+    @_adds
     @_call
     def compare_and_set(self, key: object, expected: object, new: object) -> bool:
         """Set the value of a key to `new` if it equals `expected`. Return whether it did.
@@ -297,9 +330,11 @@ class Map:
 
         Without `default`, raise KeyError if the key is absent.
         """
+    @_adds
     @_call
     def setdefault(self, key: object, default: object = None) -> Any:
         """Return the value of a key. Set it to `default` first if the key is absent."""
+    @_adds
     @_call
     def update(self, items: dict[Any, Any]) -> None:
         """Set the values of all keys of a dict."""
@@ -348,9 +383,11 @@ class Log:
     @_call
     def __concoordinit__(self) -> None:
         """Remove all entries. The next one has the number 0."""
+    @_adds
     @_call
     def write(self, entry: object) -> int:
         """Replace all entries by `entry`. Return its number."""
+    @_adds
     @_call
     def append(self, entry: object) -> int:
         """Append an entry. Return its number."""
@@ -380,10 +417,12 @@ class Membership:
     @_call
     def __concoordinit__(self) -> None:
         """Remove all members."""
+    @_adds
     @_call
     def add(self, member: object) -> bool:
         """Add a member until it is removed. Return whether it is new."""
     @_needs_session
+    @_adds
     @_call
     def join(self, member: object) -> bool:
         """Add a member until the caller's session ends. Return whether it is new.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::OnceLock;
 
 use super::stubs::Stubs;
-use super::{Role, SessionRule};
+use super::{Growth, Role, SessionRule};
 use crate::interface::Interface;
 
 /// The public classes of a stub file.
@@ -23,6 +23,7 @@ pub struct Declaration {
     pub(super) interface: Interface,
     pub(super) roles: Vec<(&'static str, Role)>,
     pub(super) session_rules: Vec<(&'static str, SessionRule)>,
+    pub(super) growths: Vec<(&'static str, Growth)>,
 }
 
 impl Declarations {
@@ -99,6 +100,13 @@ impl Declaration {
         self.roles.iter().find_map(|&(_, role)| {
             if let Role::Reacquires { token, .. } = role { Some(token) } else { None }
         })
+    }
+
+    /// Returns which calls of a method add data.
+    #[must_use]
+    pub fn growth(&self, method: &str) -> Growth {
+        let declared = self.growths.iter().find(|(name, _)| *name == method);
+        declared.map_or(Growth::Never, |(_, growth)| *growth)
     }
 
     /// Returns which calls of a method need a session of their own.

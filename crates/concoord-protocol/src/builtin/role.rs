@@ -72,3 +72,14 @@ pub enum SessionRule {
     /// Calls with an argument for this parameter, other than false.
     If(&'static str),
 }
+
+/// Which calls of a method add data. A cluster above a [quota](crate::quota) refuses them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Growth {
+    /// No call: it reads, removes or coordinates.
+    Never,
+    /// Calls that create the object.
+    IfNew,
+    /// Each call.
+    Always,
+}

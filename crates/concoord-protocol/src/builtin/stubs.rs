@@ -8,9 +8,10 @@
 //! - none: replicas run the [`SPECIAL_METHODS`], such as `__len__`, and these only read;
 //! - `_local`, and all others without a decorator: only clients run them.
 //!
-//! Further decorators above `_call` declare the method's [`Role`] and its [`SessionRule`].
+//! Further decorators above `_call` declare the method's [`Role`], its [`SessionRule`] and its
+//! [`Growth`].
 
-use super::{Declaration, Owner, Role, SessionRule};
+use super::{Declaration, Growth, Owner, Role, SessionRule};
 use crate::interface::{Method, Parameter, ParameterKind, SPECIAL_METHODS};
 
 /// The classes of a stub file, not read yet.
@@ -81,10 +82,13 @@ fn add_method(
     to.interface.methods.retain(|inherited| inherited.name != name);
     to.roles.retain(|(inherited, _)| *inherited != name);
     to.session_rules.retain(|(inherited, _)| *inherited != name);
+    to.growths.retain(|(inherited, _)| *inherited != name);
     to.interface.methods.push(Method::declared(text, read_only));
     for decorator in decorators {
         if let Some(rule) = decorator.session_rule() {
             to.session_rules.push((name, rule));
+        } else if let Some(growth) = decorator.growth() {
+            to.growths.push((name, growth));
         } else {
             assert!(to.role(name).is_none(), "{name} has two roles");
             to.roles.push((name, decorator.role()));
@@ -108,6 +112,14 @@ impl Decorator {
         match self.name {
             "_needs_session" => Some(SessionRule::Always),
             "_needs_session_if" => Some(SessionRule::If(self.text("parameter"))),
+            _ => None,
+        }
+    }
+
+    fn growth(&self) -> Option<Growth> {
+        match self.name {
+            "_adds" => Some(Growth::Always),
+            "_adds_if_new" => Some(Growth::IfNew),
             _ => None,
         }
     }

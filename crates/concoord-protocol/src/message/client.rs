@@ -9,6 +9,7 @@ use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::interface::Interface;
 use crate::message::{SnapshotHeader, SnapshotMetadata};
+use crate::quota::QuotaStatus;
 use crate::view::{Member, ReplicaId, View};
 
 /// A request of a client.
@@ -53,6 +54,9 @@ pub enum Request {
     /// Return the names of the hosted and the embedded classes. Unlike a call, this needs no
     /// session. [`Answer::ClassNames`] follows. A replica of release 2.0 closes the connection.
     ClassNames,
+    /// Return the quotas and the usage. [`Answer::Quotas`] follows. A replica of release 2.0 closes
+    /// the connection.
+    Quotas,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -181,6 +185,8 @@ pub enum Answer {
     Password(SessionPassword),
     /// The names of the hosted classes, then those of the embedded ones.
     ClassNames(Vec<String>),
+    /// The quotas and the usage; `None` if the cluster has no quotas.
+    Quotas(Option<QuotaStatus>),
 }
 
 /// The status of a replica and its cluster.

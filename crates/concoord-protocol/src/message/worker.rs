@@ -172,6 +172,9 @@ pub enum HostedStep {
     Delete(MethodCall),
     /// Answer an operation that needs to know which objects exist.
     Query(MethodCall, Box<Query>),
+    /// As [`HostedStep::Call`] or [`HostedStep::Create`], by the method of the call. A call that
+    /// would create its object does not run, and gets this outcome.
+    WithoutCreation(MethodCall, Box<Outcome>),
 }
 
 /// The result of an operation, as far as the replica knows it.
@@ -213,8 +216,11 @@ impl HostedStep {
     /// Returns the call, if a client waits for this step.
     #[must_use]
     pub const fn call(&self) -> Option<&MethodCall> {
-        if let Self::Call(call) | Self::Create(call) | Self::Delete(call) | Self::Query(call, _) =
-            self
+        if let Self::Call(call)
+        | Self::Create(call)
+        | Self::Delete(call)
+        | Self::Query(call, _)
+        | Self::WithoutCreation(call, _) = self
         {
             Some(call)
         } else {
@@ -239,6 +245,7 @@ impl HostedStep {
             Self::Call(MethodCall { object, .. })
             | Self::Create(MethodCall { object, .. })
             | Self::Delete(MethodCall { object, .. })
+            | Self::WithoutCreation(MethodCall { object, .. }, _)
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
                 Query::Describe(..) => Some(&mut call.object),
@@ -258,9 +265,11 @@ impl HostedStep {
     pub fn label(&self) -> (CallId, &str) {
         let none = CallId::default();
         match self {
-            Self::Call(call) | Self::Create(call) | Self::Delete(call) | Self::Query(call, _) => {
-                (call.id, &call.method)
-            }
+            Self::Call(call)
+            | Self::Create(call)
+            | Self::Delete(call)
+            | Self::Query(call, _)
+            | Self::WithoutCreation(call, _) => (call.id, &call.method),
             Self::Remove(_) | Self::RemoveClass(_) => (none, Operation::Remove.method()),
             Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
             Self::Cancel(call) => (*call, "__concoordcancel__"),

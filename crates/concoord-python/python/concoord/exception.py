@@ -29,6 +29,7 @@ __all__ = [
     "NonDeterministicError",
     "ObjectCrashedError",
     "ObjectRemovedError",
+    "QuotaError",
     "RateLimitedError",
     "RefusedError",
     "RemoteError",
@@ -86,6 +87,13 @@ class FenceError(RefusedError):
     """The call is guarded by a lock that the caller no longer holds. It was not executed.
 
     This protects the data of the current holder from delayed calls of an earlier one.
+    """
+
+
+class QuotaError(RefusedError):
+    """The cluster holds more than a quota allows, and the call may add data. It was not executed.
+
+    The same call works again when data was deleted, or when `concoord quota` has raised the quota.
     """
 
 

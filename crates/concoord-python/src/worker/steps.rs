@@ -4,6 +4,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::message::{HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 use pyo3::exceptions::PyBaseException;
@@ -93,6 +94,7 @@ impl<'py> Host<'py> {
         let done = match step {
             HostedStep::Call(call) => return self.call(intern!(py, "method"), call),
             HostedStep::Create(call) => return self.call(intern!(py, "creator"), call),
+            HostedStep::WithoutCreation(call, refusal) => return self.call_existing(call, refusal),
             HostedStep::Query(call, query) => return self.query(call, query).map(Some),
             HostedStep::Delete(call) => {
                 let existed = host.call_method1("remove", self.key(&call.object));
@@ -147,6 +149,23 @@ impl<'py> Host<'py> {
             Some((true, _)) => None,
             Some((false, value)) => Some(self.outcome(Ok(value))),
         })
+    }
+
+    /// Runs a call, unless that would create its object.
+    fn call_existing(&self, call: &MethodCall, refusal: &Outcome) -> PyResult<Option<Outcome>> {
+        let (py, (class, name)) = (self.object.py(), self.key(&call.object));
+        if self.object.call_method1("exists", (class, name))?.is_truthy()? {
+            let is_create = Operation::of(&call.method) == Some(Operation::Create);
+            let finder = if is_create { intern!(py, "creator") } else { intern!(py, "method") };
+            return self.call(finder, call);
+        }
+        // The log contains a read if that acknowledges replies.
+        let read = self.object.call_method1("method_for_read", (class, name, &call.method));
+        let outcome =
+            read.and_then(
+                |it| if it.is_none() { Ok(refusal.clone()) } else { self.execute(&it, call) },
+            );
+        Ok(Some(outcome.unwrap_or_else(|error| self.raise(&error))))
     }
 
     pub(super) fn read(&self, step: &HostedStep) -> PyResult<Outcome> {

@@ -112,9 +112,13 @@ def test_data_folders_have_every_value_before_and_after_the_version_is_raised(st
     shipped = Objects(stored.session(), "last").Depot.contents()["shipped"]
     assert text([parcel.id for parcel in shipped]) == RECORDED["last_shipped"]
     assert stored.compare()["version"] == 1
+    assert stored.status()["quotas"] is None
+    assert stored.attempt("quota", "-b", stored.boot).returncode == 8
 
     stored.start([2], THIS_BUILD, *KEEP_SESSIONS)
     stored.until(lambda: stored.status()["version"] > 1)
+    quotas = stored.until(lambda: stored.status()["quotas"])
+    assert 0 < quotas["memory"]["used"] < quotas["memory"]["quota"]
     check_values(stored, gateway)
     stored.restart(*KEEP_SESSIONS)
     check_values(stored, gateway)

@@ -73,7 +73,11 @@ impl Authorizer {
 
     pub(crate) fn check(&self, request: &Request) -> Result<(), Denial> {
         match request {
-            Request::Open | Request::Interface(_) | Request::ClassNames | Request::Status => Ok(()),
+            Request::Open
+            | Request::Interface(_)
+            | Request::ClassNames
+            | Request::Status
+            | Request::Quotas => Ok(()),
             Request::Call(call) => {
                 self.check_session(call.session)?;
                 self.check_call(call)
@@ -108,7 +112,8 @@ impl Authorizer {
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
             Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
             Access::Reset => self.check_right(Right::Admin, &call.object, &call.method)?,
-            Access::List => self.identity.check_list()?,
+            Access::List => self.identity.check_all(Right::Read)?,
+            Access::Quotas => self.identity.check_all(Right::Admin)?,
             Access::Revoke | Access::Code => self.check_operator()?,
         }
         // The outcome of a guarded call reveals whether that lock is held.

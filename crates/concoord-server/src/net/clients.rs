@@ -19,6 +19,7 @@ use concoord_protocol::message::{
     AdminResponse, Answer, ClientHello, FrameError, KeyChange, Request, Status, Welcome,
     read_message,
 };
+use concoord_protocol::quota::{ChosenQuotas, Quota};
 use concoord_protocol::value::{Arguments, Value};
 
 use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
@@ -221,8 +222,10 @@ impl Clients {
             self.inbox.wake();
             return Ok(());
         }
-        if matches!(request, Request::Interface(_) | Request::ClassNames | Request::Status)
-            && identity.client_name().is_some()
+        if matches!(
+            request,
+            Request::Interface(_) | Request::ClassNames | Request::Status | Request::Quotas
+        ) && identity.client_name().is_some()
         {
             let queries = &self.usage_of(identity).queries;
             queries.update(|count| count + 1);
@@ -256,7 +259,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Records calls that reset an object, revoke tokens, or read or replace the code.
+    /// Records calls that reset an object, revoke tokens, change quotas, or read or replace the code.
     fn audit_call(&self, identity: &Identity, source: Source, call: &Call) {
         match self.replica.access(call) {
             Access::Reset => {
@@ -268,6 +271,14 @@ impl Clients {
                 if let Some(Value::Str(name)) = arguments.positional.first() {
                     self.audit.request("revoke", identity, source, name);
                 }
+            }
+            Access::Quotas => {
+                let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+                let chosen = ChosenQuotas::from_arguments(&arguments).unwrap_or_default();
+                let named =
+                    |quota: Quota| Some(format!("{} {}", quota.option(), chosen.of(quota)?));
+                let named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
+                self.audit.request("quota", identity, source, &named.join(" "));
             }
             Access::Code => self.audit.request("code", identity, source, &call.method),
             Access::Public | Access::Read | Access::Write | Access::List => {}

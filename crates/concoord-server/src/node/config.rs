@@ -16,6 +16,7 @@ use concoord_protocol::limits;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::quota::ChosenQuotas;
 
 use crate::storage::BackupTables;
 
@@ -71,6 +72,8 @@ pub struct ReplicaConfig {
     pub removes_durable: bool,
     /// Size of the log in bytes after which a durable replica writes a snapshot.
     pub snapshot_bytes: usize,
+    /// The quotas for a cluster that has none. The others follow from this host.
+    pub quotas: ChosenQuotas,
     /// Whether it remains a learner until an operator promotes it.
     pub learner: bool,
     /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
@@ -210,6 +213,7 @@ impl ReplicaConfig {
             dead_timeout: limits::DEAD_TIMEOUT,
             removes_durable: false,
             snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
+            quotas: ChosenQuotas::default(),
             learner: false,
             refused_is_dead: false,
             hides_process: false,
@@ -263,6 +267,9 @@ impl ReplicaConfig {
         }
         if self.object.witness && !joins {
             return refuse("a witness can't start a cluster: name a replica to join");
+        }
+        if [self.quotas.stored, self.quotas.memory].contains(&Some(0)) {
+            return refuse("a quota must be above 0");
         }
         at_least("session_timeout", self.session_timeout, 2 * TICK)?;
         at_least("dead_timeout", self.dead_timeout, 2 * ELECTION_TIMEOUT)?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_core::format::durable::{Recovered, Snapshot};
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
+use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::{Member, ReplicaId, Role, View};
@@ -35,6 +35,7 @@ use crate::net::peers::Peers;
 use crate::node::config::{
     Backup, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
 };
+use crate::node::default_quotas::default_quotas;
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::process_watch::{ProcessWatch, own_process};
@@ -550,6 +551,10 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         worker_timeout: config.object.worker.diagnosis_timeout(),
         refused_is_dead: config.refused_is_dead,
         greeting: GREETING,
+        quotas: QuotaConfig {
+            chosen: config.quotas,
+            defaults: default_quotas(config.data_dir.as_deref())?,
+        },
     })
 }
 

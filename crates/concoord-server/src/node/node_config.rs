@@ -12,6 +12,7 @@ use concoord_core::classes::Classes;
 use concoord_core::object::Object;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::SESSION_TIMEOUT;
+use concoord_protocol::quota::ChosenQuotas;
 
 use crate::net::own_address::names_only_this_host;
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, ReplicaConfig, WorkerSpec};
@@ -32,6 +33,7 @@ pub struct NodeConfig {
     classes: Classes,
     default_class: Option<String>,
     session_timeout: Duration,
+    quotas: ChosenQuotas,
     python: PathBuf,
 }
 
@@ -48,6 +50,7 @@ impl NodeConfig {
             classes: builtin::classes(),
             default_class: None,
             session_timeout: SESSION_TIMEOUT,
+            quotas: ChosenQuotas::default(),
             python: "python3".into(),
         }
     }
@@ -107,6 +110,20 @@ impl NodeConfig {
         self
     }
 
+    /// Sets how many bytes a new cluster may store. The default is half of the free disk, or half of
+    /// the memory without a data folder. `concoord quota` changes it for an existing cluster.
+    pub const fn quota(mut self, bytes: u64) -> Self {
+        self.quotas.stored = Some(bytes);
+        self
+    }
+
+    /// Sets how many bytes of memory the data of a new cluster may take on each replica. The default
+    /// is a third of the memory of the host or the container.
+    pub const fn memory_quota(mut self, bytes: u64) -> Self {
+        self.quotas.memory = Some(bytes);
+        self
+    }
+
     /// Sets the interpreter that runs the Python classes of the cluster, if it has any. The default
     /// is `python3`.
     pub fn python(mut self, program: impl Into<PathBuf>) -> Self {
@@ -139,6 +156,7 @@ impl NodeConfig {
         let mut config = ReplicaConfig::new(advertise, object);
         config.data_dir = self.data_dir;
         config.session_timeout = self.session_timeout;
+        config.quotas = self.quotas;
         config.key_file = match (&self.key_file, &join) {
             (None, Some(join)) => join.credentials().path(),
             (given, _) => Credentials::find(given.as_deref()).path(),

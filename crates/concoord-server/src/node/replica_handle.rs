@@ -10,6 +10,7 @@ use concoord_core::replica::Replica;
 use concoord_protocol::call::{Access, Call};
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
+use concoord_protocol::quota::QuotaStatus;
 use jiff::Timestamp;
 
 use crate::date::timestamp;
@@ -65,6 +66,10 @@ impl ReplicaHandle {
 
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
         self.replica.borrow().queue_lengths()
+    }
+
+    pub(crate) fn quota_status(&self) -> Option<QuotaStatus> {
+        self.replica.borrow().quota_status()
     }
 
     pub(crate) fn is_snapshot_failing(&self) -> bool {

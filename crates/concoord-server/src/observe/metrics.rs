@@ -16,6 +16,7 @@ use concoord_core::replica::{Action, Event, WorkerAction};
 use concoord_protocol::call::Call;
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
+use concoord_protocol::quota::{Quota, QuotaStatus};
 use concoord_protocol::view::RemovalReason;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -146,6 +147,9 @@ impl Metrics {
     pub(crate) fn to_text(&self, status: &Status) -> String {
         let mut to = Exposition::default();
         add_status(status, &mut to);
+        if let Some(quotas) = self.replica.quota_status() {
+            add_quotas(&quotas, &mut to);
+        }
         let turns = self.turns.borrow();
         let help = "Terms in which this replica has seen a leader.";
         to.counter("concoord_leader_changes_total", help, turns.leader_changes);
@@ -239,6 +243,21 @@ fn add_status(status: &Status, to: &mut Exposition) {
         "Calls that the cluster has applied since it was created.",
         status.calls,
     );
+}
+
+fn add_quotas(status: &QuotaStatus, to: &mut Exposition) {
+    for (name, help, bytes) in [
+        ("concoord_quota_bytes", "The quotas of the cluster.", status.limits),
+        ("concoord_quota_used_bytes", "The usage at the last checkpoint.", status.usage),
+    ] {
+        to.header("gauge", name, help);
+        for quota in Quota::ALL {
+            to.sample(name, &[("quota", quota.name())], bytes.of(quota));
+        }
+    }
+    let help = "1 if calls that add data are refused; 2 if all writes to hosted objects are, too.";
+    to.gauge("concoord_quota_refusing", help, status.refusing as u8);
+    to.gauge("concoord_store_records", "Records at the last checkpoint.", status.records);
 }
 
 fn add_process(to: &mut Exposition) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concoord_core::builtin::counter;
 use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::peer::PeerMessage;
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
+use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::call::{Call, ConnectionId, SessionId};
 use concoord_protocol::message::{Request, Welcome};
 use concoord_protocol::view::{Member, ReplicaId};
@@ -77,6 +77,7 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::from_millis(300),
+        quotas: QuotaConfig::UNLIMITED,
     }
 }
 

@@ -149,6 +149,7 @@ impl Session {
             // Answers to operators and backups, which have no session.
             | Answer::Admin(_)
             | Answer::ClassNames(_)
+            | Answer::Quotas(_)
             | Answer::Backup(..)
             | Answer::Part(_)
             | Answer::NoBackup(_) => {}

@@ -5,6 +5,7 @@ mod keyed_calls;
 mod large_results;
 mod loaded_machines;
 mod lost_steps;
+mod quotas;
 mod spellings;
 
 use std::time::Duration;

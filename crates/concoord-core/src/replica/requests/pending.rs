@@ -42,6 +42,8 @@ impl RequestKey {
             | Command::Skip(..)
             | Command::EndUpgrade(..)
             | Command::PauseForUpgrade(_)
+            | Command::FirstQuotas(_)
+            | Command::Usage(..)
             | Command::Wake => None,
         }
     }

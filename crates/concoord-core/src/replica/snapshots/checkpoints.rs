@@ -278,6 +278,11 @@ impl Checkpoints {
         self.stored.filter(|_| self.installing.is_none())
     }
 
+    /// Returns the bytes of the entries after that state; `None` if a later one is under way.
+    pub(super) fn bytes_since_stored(&self) -> Option<usize> {
+        (self.latest() == self.stored()).then_some(self.schedule.bytes)
+    }
+
     /// Returns the indexes that the store has or will get, in order.
     pub(super) fn indexes(&self) -> impl DoubleEndedIterator<Item = u64> {
         let writing =

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use concoord_core::format::durable::Snapshot;
 use concoord_core::peer::PeerMessage;
-use concoord_core::replica::{Action, Config, Event, Hosting, Replica};
+use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::Purpose;
 use concoord_protocol::version::Versions;
@@ -242,6 +242,7 @@ impl Cluster {
             founders: Vec::new(),
             removes_durable: false,
             greeting: Duration::from_millis(300),
+            quotas: QuotaConfig::UNLIMITED,
         };
         node.replica = Some(match recovered {
             Some(recovered) => Replica::recover(config, hosting, recovered).unwrap(),

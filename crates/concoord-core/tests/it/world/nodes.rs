@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_core::error::{FatalError, RestoreError};
-use concoord_core::replica::{Config, Event, Hosting, Replica};
+use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
 use concoord_protocol::version::Versions;
@@ -142,6 +142,7 @@ impl World {
             founders: if is_founder { self.founders.clone() } else { Vec::new() },
             removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),
+            quotas: QuotaConfig::UNLIMITED,
         }
     }
 

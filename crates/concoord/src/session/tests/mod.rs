@@ -65,6 +65,7 @@ fn calls(requests: &[Request]) -> Vec<(u64, u64)> {
         Request::Call(call) => Some((call.sequence, call.acked)),
         Request::Open
         | Request::ClassNames
+        | Request::Quotas
         | Request::Keys(_)
         | Request::KeepAlive(_)
         | Request::Acknowledge { .. }

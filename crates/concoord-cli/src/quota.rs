@@ -1,0 +1,112 @@
+//! `concoord quota`: shows the quotas of a cluster with its usage, and changes them.
+
+use std::time::Duration;
+
+use concoord::{Client, Options as ClientOptions};
+use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size};
+use concoord_protocol::version::Version;
+use serde_json::{Value as Json, json};
+
+use super::cluster_options::{ClusterOptions, with_address};
+use super::exit::{EXIT_CODES, Exit, Failure};
+use super::output::{grouped, say_result, table};
+use super::parse::{quota, seconds};
+use super::replica_connection::ReplicaConnection;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Set how much the cluster may store, such as 20GiB
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    quota: Option<u64>,
+    /// Set how much memory its data may take on each replica
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    memory_quota: Option<u64>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// How long to wait for each reply, in seconds
+    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10")]
+    timeout: Duration,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
+    let client = Client::connect(&boot, ClientOptions { timeout, ..ClientOptions::default() })?;
+    let replica = client.status()?;
+    if replica.view.is_none_or(|view| view.version < Version::V2) {
+        let text =
+            "the cluster has no quotas until all its replicas run release 2.1 or a later one";
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let chosen = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
+    if chosen != ChosenQuotas::default() {
+        client.call(Operation::SetQuotas.method(), &chosen.to_arguments())?;
+    }
+    // The replica that has answered the call has applied the change.
+    let address = client.status()?.replica.address;
+    let status = ask(&with_address(&boot, &address), timeout)?.ok_or_else(|| {
+        Failure::new(Exit::NotReady, "the cluster is still measuring its data: try again")
+    })?;
+    say_result(options.json, &to_json(&status), &to_table(&status));
+    Ok(())
+}
+
+/// Asks a replica that knows the request. Returns `None` if its cluster has no quotas.
+pub(crate) fn ask(boot: &str, timeout: Duration) -> Result<Option<QuotaStatus>, Failure> {
+    let mut connection = ReplicaConnection::open(boot, timeout)?;
+    connection.send(&Request::Quotas).map_err(Failure::failed)?;
+    loop {
+        if let Answer::Quotas(status) = connection.receive(timeout).map_err(Failure::failed)? {
+            return Ok(status);
+        }
+    }
+}
+
+pub(crate) fn to_json(status: &QuotaStatus) -> Json {
+    let of = |quota| json!({ "used": status.usage.of(quota), "quota": status.limits.of(quota) });
+    json!({
+        "stored": of(Quota::Stored),
+        "memory": of(Quota::Memory),
+        "records": status.records,
+        "refusing": status.refusing.name(),
+    })
+}
+
+/// Returns the line for `concoord status`.
+pub(crate) fn to_line(status: &QuotaStatus) -> String {
+    let [stored, memory] = Quota::ALL.map(|quota| {
+        let (used, limit) = (Size(status.usage.of(quota)), Size(status.limits.of(quota)));
+        format!("{} {used} of {limit}", quota.name())
+    });
+    match refusal(status.refusing) {
+        None => format!("quotas: {stored}, {memory}"),
+        Some(refusal) => format!("OVER QUOTA  {stored}, {memory}: {refusal}"),
+    }
+}
+
+fn to_table(status: &QuotaStatus) -> String {
+    let mut rows = vec![["", "USED", "QUOTA", "%"].map(str::to_owned).to_vec()];
+    for quota in Quota::ALL {
+        let (used, limit) = (status.usage.of(quota), status.limits.of(quota));
+        let percent = used.saturating_mul(100) / limit.max(1);
+        let sizes = [used, limit].map(|bytes| Size(bytes).to_string());
+        rows.push([&[quota.name().into()], &sizes[..], &[grouped(percent)]].concat());
+    }
+    let refusal = refusal(status.refusing).unwrap_or("no calls are refused");
+    format!("{}\n\n{} records; {refusal}", table(&rows), grouped(status.records))
+}
+
+const fn refusal(refusing: Refusing) -> Option<&'static str> {
+    match refusing {
+        Refusing::Nothing => None,
+        Refusing::Additions => Some("calls that add data or objects are refused"),
+        Refusing::Writes => {
+            Some("calls that add data, and all writes to your classes, are refused")
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Quotas: how a cluster refuses data before its replicas run out of disk or memory.
+//!
+//! # Problem
+//!
+//! All replicas must refuse the same calls. But they don't agree on the size of the state: equal
+//! Python objects may have different pickles, and each store writes a checkpoint at its own time.
+//!
+//! # Steps
+//!
+//! 1. The quotas are part of the state. The first replica of a new cluster sets them. A state from
+//!    version 1 or from a backup has none, so the leader measures it and proposes
+//!    [`Command::FirstQuotas`].
+//! 2. The leader computes the [`usage`] from the sums that its store has for each table, and from
+//!    the number of items in containers.
+//! 3. If that is above a quota, or was before, it proposes [`Command::Usage`].
+//! 4. From that entry on, the state machine refuses calls by the usage in it (`quota_rules`).
+//! 5. Only a checkpoint changes the sums. So the leader proposes one early if the entries since the
+//!    last one may have filled a quota, and soon after any entry while calls are refused.
+//! 6. The checkpoint of a large hosted object takes long, and calls continue. If they may have added
+//!    so much meanwhile that all writes are to be refused, the leader reports that estimate.
+//!
+//! # Invariants
+//!
+//! - Only the log decides whether a call is refused.
+//! - A report never replaces that of a later checkpoint. So a new leader whose store lags changes
+//!   nothing.
+//! - A cluster without calls proposes nothing.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use concoord_protocol::quota::{Excess, PerQuota, Quota, QuotaStatus, Refusing, Size};
+use concoord_store::Summaries;
+use tracing::Level;
+
+use super::checkpoints::Checkpoints;
+use crate::format::entry::Command;
+use crate::machine::TABLE;
+use crate::replica::base::{Actions, Facts};
+
+/// Memory of a record of the state machine, besides its bytes. An entry of a `Map` takes this much,
+/// and other records less.
+const RECORD_BYTES: u64 = 550;
+
+/// Memory of a record in a store without a data folder, besides its bytes.
+const MEMORY_STORE_RECORD_BYTES: u64 = 250;
+
+/// Such a store shares the values of containers with them, but copies keys of up to this size.
+const COPIED_BYTES_MAX: u64 = 300;
+
+/// How many times the size of its pickle a Python object takes, if it consists of small values:
+/// about 8, and a copy while it is saved. Entries are assumed to add to the usage by the same factor.
+const EXPANSION: u64 = 12;
+
+/// Between two checkpoints, the usage may grow by this fraction of a quota beyond it.
+const OVERSHOOT_DIVISOR: u64 = 16;
+
+/// The longest time from an entry to a checkpoint while calls are refused.
+const REFUSING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The same above half of a quota, so that alerts follow the usage.
+const HALF_FULL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A command that has had no effect within this time is proposed again.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct UsageMeter {
+    /// The last proposal, and its time.
+    proposed: Option<(Command, Duration)>,
+    /// When a checkpoint was last requested or under way.
+    measured: Duration,
+    /// The stored checkpoint and the later ones, each with the bytes that the worker had got by then.
+    sent_bytes: VecDeque<(u64, u64)>,
+    /// What the log of this replica says that the cluster refuses; `None` before it has quotas.
+    noted: Option<Refusing>,
+}
+
+impl UsageMeter {
+    /// Returns the command that a leader must propose, if any. Requests the checkpoints that it needs.
+    pub(super) fn tick(
+        &mut self,
+        summaries: &Summaries,
+        checkpoints: &mut Checkpoints,
+        is_failing: bool,
+        facts: Facts<'_>,
+    ) -> Option<Command> {
+        let state = facts.machine.state();
+        if !state.has_store() {
+            return None;
+        }
+        // A new cluster has no checkpoint yet.
+        let checkpoint = checkpoints.stored().unwrap_or(0);
+        let unmeasured = self.sent_since(checkpoint, facts);
+        if !facts.is_established_serving_leader() {
+            return None;
+        }
+        let usage = usage(summaries, facts);
+        // After a failure, checkpoints are repeated at their own pace.
+        if !is_failing && self.needs_checkpoint(usage, checkpoints, facts) {
+            checkpoints.want(state.last_checkpoint + 1);
+            self.measured = facts.now();
+        }
+        let has_large_objects =
+            summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
+        let feared = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
+        let level = |usage| Some(Excess::of(usage, state.quotas.limits?)?.refusing);
+        let is_urgent = level(feared) == Some(Refusing::Writes) && level(feared) != level(usage);
+        let usage = if has_large_objects && is_urgent { feared } else { usage };
+        let command = match state.quotas.limits {
+            None if checkpoint == 0 => return None,
+            Some(_) if checkpoint < state.quotas.measured_at => return None,
+            None => Command::FirstQuotas(facts.config.quotas.above(usage)),
+            Some(limits) if Excess::of(usage, limits) == state.quotas.excess() => return None,
+            Some(_) => Command::Usage(checkpoint, usage),
+        };
+        let is_pending = |(last, at): &(Command, Duration)| {
+            *last == command && facts.now() < *at + PROPOSAL_TIMEOUT
+        };
+        if self.proposed.as_ref().is_some_and(is_pending) {
+            return None;
+        }
+        self.proposed = Some((command.clone(), facts.now()));
+        Some(command)
+    }
+
+    /// Returns the bytes of the arguments that the worker has got since a checkpoint.
+    fn sent_since(&mut self, stored: u64, facts: Facts<'_>) -> u64 {
+        let (last, sent) =
+            (facts.machine.state().last_checkpoint, facts.machine.steps().sent_bytes());
+        if self.sent_bytes.back().is_none_or(|(index, _)| *index != last) {
+            self.sent_bytes.push_back((last, sent));
+        }
+        while self.sent_bytes.get(1).is_some_and(|(index, _)| *index <= stored) {
+            self.sent_bytes.pop_front();
+        }
+        self.sent_bytes.front().map_or(0, |(_, before)| sent - before)
+    }
+
+    fn needs_checkpoint(
+        &mut self,
+        usage: PerQuota,
+        checkpoints: &Checkpoints,
+        facts: Facts<'_>,
+    ) -> bool {
+        let quotas = &facts.machine.state().quotas;
+        let Some(bytes) = checkpoints.bytes_since_stored() else {
+            // The pause begins when it has ended, since large objects take long.
+            self.measured = facts.now();
+            return false;
+        };
+        let Some(limits) = quotas.limits else { return checkpoints.stored().is_none() };
+        let age = facts.now().saturating_sub(self.measured);
+        let is_due = |quota| {
+            let (used, limit) = (usage.of(quota), limits.of(quota));
+            bytes as u64 * EXPANSION > limit.saturating_sub(used).max(limit / OVERSHOOT_DIVISOR)
+                || used > limit / 2 && age >= HALF_FULL_INTERVAL
+        };
+        let is_refusing = quotas.excess().is_some();
+        bytes > 0 && (is_refusing && age >= REFUSING_INTERVAL || Quota::ALL.into_iter().any(is_due))
+    }
+
+    /// Logs when refusals begin and end, and options that come too late.
+    pub(super) fn note_changes(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        let quotas = &facts.machine.state().quotas;
+        let Some(limits) = quotas.limits else { return };
+        let excess = quotas.excess();
+        let refusing = excess.map_or(Refusing::Nothing, |excess| excess.refusing);
+        let before = self.noted.replace(refusing);
+        for quota in Quota::ALL.into_iter().filter(|_| before.is_none()) {
+            let (option, limit) = (quota.option(), limits.of(quota));
+            if facts.config.quotas.chosen.of(quota).is_some_and(|chosen| chosen != limit) {
+                let text = format!(
+                    "{option} has no effect, since the cluster has a quota of {}: change it with \
+                     `concoord quota {option} SIZE`",
+                    Size(limit)
+                );
+                actions.note(Level::WARN, text);
+            }
+        }
+        if refusing != before.unwrap_or(Refusing::Nothing) {
+            let (level, text) = match excess {
+                Some(excess) => (Level::WARN, format!("refusing {}: {excess}", refusing.name())),
+                None => (Level::INFO, "the cluster is within its quotas again".into()),
+            };
+            actions.note(level, text);
+        }
+    }
+}
+
+/// Returns the quotas and the usage; `None` if the cluster has no quotas.
+pub(super) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaStatus> {
+    let quotas = &facts.machine.state().quotas;
+    Some(QuotaStatus {
+        limits: quotas.limits.filter(|_| facts.phase.has_joined() && !facts.is_witness())?,
+        usage: usage(summaries, facts),
+        records: summaries.0.values().map(|table| table.records).sum(),
+        refusing: quotas.excess().map_or(Refusing::Nothing, |excess| excess.refusing),
+    })
+}
+
+/// Returns the stored bytes, and estimates the memory at the member that needs the most.
+fn usage(summaries: &Summaries, facts: Facts<'_>) -> PerQuota {
+    let view = facts.view();
+    let has_store_in_memory = view.members.iter().any(|(it, _)| !it.durable && !it.witness);
+    let per_stored = if has_store_in_memory { MEMORY_STORE_RECORD_BYTES } else { 0 };
+    // One byte of an entry can add an item, so these can't wait for the next checkpoint.
+    let saved = summaries.0.get(TABLE).map_or(0, |table| table.records);
+    let unsaved = facts.machine.items().saturating_sub(saved);
+    let mut usage = PerQuota { stored: 0, memory: unsaved * (RECORD_BYTES + per_stored) };
+    for (name, table) in &summaries.0 {
+        let (objects, stored) = if name == TABLE {
+            let copied = table.bytes.min(table.records * COPIED_BYTES_MAX);
+            (table.bytes + table.records * RECORD_BYTES, copied)
+        } else {
+            // The worker evicts all other objects.
+            (table.large_bytes * EXPANSION, table.bytes)
+        };
+        usage.stored += table.bytes;
+        usage.memory +=
+            objects + table.records * per_stored + if has_store_in_memory { stored } else { 0 };
+    }
+    usage
+}
