@@ -128,7 +128,11 @@ impl UsageMeter {
     fn sent_since(&mut self, stored: u64, facts: Facts<'_>) -> u64 {
         let (last, sent) =
             (facts.machine.state().last_checkpoint, facts.machine.steps().sent_bytes());
-        if self.sent_bytes.back().is_none_or(|(index, _)| *index != last) {
+        // After a restart, all steps that were repeated come after the stored checkpoint.
+        if self.sent_bytes.is_empty() {
+            self.sent_bytes.push_back((stored, 0));
+        }
+        if self.sent_bytes.back().is_some_and(|(index, _)| *index != last) {
             self.sent_bytes.push_back((last, sent));
         }
         while self.sent_bytes.get(1).is_some_and(|(index, _)| *index <= stored) {
