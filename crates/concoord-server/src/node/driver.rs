@@ -249,11 +249,9 @@ impl Driver {
         let is_first = disk.0.is_none();
         let recovered = disk.open(config)?;
         if recovered.is_some() && backup.is_some() {
-            return Err(RunError::Stopped(
-                "the data folder holds a replica already: name an empty one with --data-dir, or \
-                 start that replica with `concoord replica`"
-                    .into(),
-            ));
+            let text = "the data folder holds a replica already: name an empty one with \
+                        --data-dir, or start that replica with `concoord replica`";
+            return Err(RunError::Stopped(text.into()));
         }
         let store = disk.start_store(&inbox)?;
         let restore = restore(backup, config, &local_code, &store).await?;
