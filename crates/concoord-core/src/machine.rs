@@ -506,8 +506,8 @@ impl Machine {
         self.steps.with_deferred(&self.state).next().map_or(self.state.step, |first| first.step - 1)
     }
 
-    /// Returns a digest of the whole state. It covers the results of all calls. In version 1 it also
-    /// covers the objects in this process, and so takes long.
+    /// Returns a digest of the sessions and of the results of all calls. In version 1 it also covers
+    /// the objects in this process, and so takes long.
     ///
     /// Returns 0 while the worker has unfinished calls. The state then contains more than the last
     /// finished entry, and replicas may differ in the rest.

@@ -206,7 +206,7 @@ pub struct Status {
     pub committed: u64,
     /// The last entry that the replica has applied, including all its calls.
     pub applied: u64,
-    /// A digest of the state after that entry. It is the same on all replicas. 0 while the worker
+    /// A digest of the results up to that entry. It is the same on all replicas. 0 while the worker
     /// has unfinished calls, and for a witness.
     pub digest: u64,
     /// Number of open sessions.

@@ -55,7 +55,7 @@
 //!
 //! # What is not compared
 //!
-//! - Built-in objects: `concoord status` compares digests of their whole state.
+//! - Built-in objects: `concoord status` compares digests of their results.
 //! - Answers of read-only calls, which may run on any replica.
 //! - The state of hosted objects: a difference shows only in an answer.
 //!
