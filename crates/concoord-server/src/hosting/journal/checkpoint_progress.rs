@@ -21,6 +21,11 @@ impl CheckpointProgress {
         number <= self.reported
     }
 
+    /// Whether only a further checkpoint can bring the changes up to that one into the store.
+    pub(crate) const fn needs_another(&self, number: u64) -> bool {
+        self.reported == self.requested && self.complete < number
+    }
+
     /// Records the result of a checkpoint. Returns the event for the core.
     pub(super) fn report(&mut self, number: u64, saved: SavedChanges) -> Event {
         self.reported = number;

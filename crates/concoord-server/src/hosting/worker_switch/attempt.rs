@@ -127,8 +127,13 @@ impl Attempt {
             if progress.stored >= number {
                 return check_removed(worker.tables(), &self.migration).await;
             }
+            let needs_another = progress.needs_another(number);
             if let Some((_, reason)) = progress.failure.filter(|(failed, _)| *failed >= number) {
                 return Err(LoadError(reason.to_string()));
+            }
+            // All further checkpoints wait behind the commit.
+            if needs_another && self.progress.is_committed.get() {
+                return Err(LoadError("the checkpoint before the commit is incomplete".into()));
             }
             sleep(POLL_INTERVAL).await;
         }

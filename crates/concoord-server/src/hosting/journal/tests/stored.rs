@@ -98,10 +98,13 @@ fn running_worker_does_not_wait_for_the_store_and_is_told_once() {
 fn failed_checkpoint_that_succeeds_when_it_is_repeated_loses_no_change() {
     for first in [failed(), SavedChanges::Incomplete] {
         let mut journal = at_checkpoint();
+        assert!(!journal.checkpoints().needs_another(2));
         assert!(end(&mut journal, 2, first).is_some());
+        assert!(journal.checkpoints().needs_another(2));
         answer(&mut journal, done(3));
         journal.worker_ended();
         journal.add(WorkerAction::SaveChanges(4));
+        assert!(!journal.checkpoints().needs_another(2));
         assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3", "SaveChanges(4)"]);
         answer(&mut journal, done(1));
         let repeated = end(&mut journal, 2, complete(&[("a", "old"), ("b", "old")]));
@@ -112,7 +115,7 @@ fn failed_checkpoint_that_succeeds_when_it_is_repeated_loses_no_change() {
             panic!("it is complete")
         };
         assert_eq!(all, changes(&[("a", "old"), ("b", "new")]));
-        assert!(journal.checkpoints().failure.is_none());
+        assert!(journal.checkpoints().failure.is_none() && !journal.checkpoints().needs_another(2));
     }
 }
 
