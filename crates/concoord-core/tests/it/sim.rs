@@ -86,9 +86,8 @@ pub(crate) const ALWAYS: [&str; 16] = [
 ];
 
 /// Additional events with disks.
-pub(crate) const DURABLE: [&str; 13] = [
+pub(crate) const DURABLE: [&str; 10] = [
     "answered after a majority persisted",
-    "crash during a checkpoint",
     "damage refused",
     "disk error",
     "disk full",
@@ -97,8 +96,6 @@ pub(crate) const DURABLE: [&str; 13] = [
     "power lost",
     "recovered",
     "snapshot saved",
-    "store failed",
-    "store full",
     "torn tail truncated",
 ];
 
@@ -489,7 +486,12 @@ pub(crate) fn durable_fault(world: &mut World) {
             world.slow_disk(node, time);
         }
         14 => world.fill_disk(node),
-        15 => world.break_disk(node),
+        15 => {
+            if world.random.chance(50) {
+                world.run_until(SECOND / 10, |world| world.is_committing(node));
+            }
+            world.break_disk(node);
+        }
         16 | 17 if !world.is_up(node) => world.damage_disk(node),
         _ => world.heal(),
     }

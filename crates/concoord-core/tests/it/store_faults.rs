@@ -1,4 +1,4 @@
-//! Stores that are damaged, and objects that only the records of a worker know.
+//! Stores that fail, are damaged or are interrupted, and objects that only their records know.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,48 @@ use concoord_protocol::value::Value;
 use crate::history::{self, Kind, check};
 use crate::list::LIST;
 use crate::sim::{
-    SECOND, add_clients, any_end, check_calls, cluster, for_seeds, recover_and_check, restart_all,
-    vary_checkpoints,
+    SECOND, add_clients, any_end, apply_faults, check_calls, cluster, durable_fault, for_seeds,
+    recover_and_check, restart_all, vary_checkpoints,
 };
 use crate::world::World;
 use crate::world::clients::object;
 use crate::world::stores::Damage;
+
+/// Clients call during each fault, and almost each entry is a checkpoint.
+#[test]
+fn checkpoints_survive_faults() {
+    let expected = [
+        "backup sent",
+        "checkpoint failed",
+        "checkpoint incomplete",
+        "crash during a checkpoint",
+        "snapshot received",
+        "store failed",
+        "store full",
+        "version raised",
+    ];
+    for_seeds("checkpoints_survive_faults", &expected, checkpoints);
+}
+
+fn checkpoints(seed: u64) -> World {
+    let mut world = World::new(seed ^ 0xC4EC_0000);
+    (world.durable, world.hosted, world.has_sets) = (true, world.random.chance(70), true);
+    world.snapshot_bytes = [2_000, 10_000][world.random.below(2) as usize];
+    let replicas = [1, 2, 3, 3, 3][world.random.below(5) as usize];
+    vary_checkpoints(&mut world);
+    cluster(&mut world, replicas);
+    apply_faults(&mut world, 10..25, |world| {
+        world.add_client(15);
+        let time = world.random.below(SECOND / 100);
+        world.run_for(time);
+        durable_fault(world);
+        if world.random.chance(30) {
+            restart_all(world);
+        }
+    });
+    recover_and_check(&mut world);
+    world
+}
 
 /// Lets clients call until the store of that node has a record to damage, and damages it.
 fn damage_under_load(world: &mut World, node: usize, damage: Damage) {
@@ -111,7 +147,8 @@ fn hosted_objects_are_created_listed_and_deleted_under_faults() {
 /// One client creates and deletes objects, and compares each result with its own list of names.
 pub(crate) fn names(seed: u64) -> World {
     let mut world = World::new(seed ^ 0x0B7E_0000);
-    (world.durable, world.hosted, world.same_host) = (true, true, false);
+    (world.durable, world.hosted) = (true, true);
+    (world.same_host, world.removes_durable) = (false, false);
     vary_checkpoints(&mut world);
     cluster(&mut world, 3);
     let (client, mut names) = (world.client(), BTreeSet::new());

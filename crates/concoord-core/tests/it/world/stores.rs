@@ -148,7 +148,8 @@ impl World {
         let request = disk.thread.requests.pop_front().unwrap();
         let answer = match &request {
             StoreAction::Commit(_) if is_full => {
-                disk.thread.requests.push_front(request);
+                // A view is opened meanwhile.
+                disk.thread.requests.push_back(request);
                 self.record("store full");
                 return self.schedule(self.now + RETRY, SimEvent::Store(node, incarnation));
             }
