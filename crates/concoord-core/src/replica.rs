@@ -193,7 +193,7 @@ impl Replica {
             }
             Event::Restored(result) => self.handle_restored(result),
             Event::Prepared(id, result) => {
-                self.handle_migration(self.base.id(), (id, Stage::Pause), result)
+                self.handle_migration(self.base.id(), (id, Stage::Pause), result);
             }
             Event::MigrationFailedAfterCommit(reason) => {
                 health.handle_failed_migration(reason, base.now());
@@ -320,10 +320,10 @@ impl Replica {
                 self.perform(recovery);
             }
             PeerMessage::Prepared(id, result) => {
-                self.handle_migration(from, (id, Stage::Pause), result)
+                self.handle_migration(from, (id, Stage::Pause), result);
             }
             PeerMessage::Migrated(id, result) => {
-                self.handle_migration(from, (id, Stage::Background), result)
+                self.handle_migration(from, (id, Stage::Background), result);
             }
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {

@@ -26,7 +26,7 @@ pub(super) fn save(instances: &mut Instances, to: &mut Saving) {
             match item {
                 ItemChange::Clear => changes.clear(prefix.clone()),
                 ItemChange::Put(key, value) => {
-                    changes.put([&*prefix, &key].concat(), *index, value)
+                    changes.put([&*prefix, &key].concat(), *index, value);
                 }
                 ItemChange::Delete(key) => changes.delete([&*prefix, &key].concat()),
             }

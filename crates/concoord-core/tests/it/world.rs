@@ -481,7 +481,7 @@ impl World {
             Action::Save(snapshot) => self.save(node, &snapshot),
             Action::Store(action) => self.ask_store(node, action),
             Action::Backup(connection, _, snapshot) => {
-                self.check_backup(node, connection, snapshot)
+                self.check_backup(node, connection, snapshot);
             }
             Action::Note(level, text) => {
                 self.trace(node, || text.clone());

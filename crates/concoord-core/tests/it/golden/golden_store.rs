@@ -28,7 +28,10 @@ impl Cluster {
 
     pub(super) fn run_store(&mut self, node: usize) {
         let StoreThread { store, queue, is_stalled } = &mut self.node(node).disk.thread;
-        let Some(action) = queue.pop_front_if(|_| !*is_stalled) else { return };
+        if *is_stalled {
+            return;
+        }
+        let Some(action) = queue.pop_front() else { return };
         let (store, has_more) = (store.clone(), !queue.is_empty());
         let event = match action {
             StoreAction::Commit(checkpoint) => {

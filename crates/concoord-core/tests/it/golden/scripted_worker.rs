@@ -8,9 +8,9 @@ use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::message::{HostedCall, StepProgress};
 use concoord_protocol::value::{Arguments, Value};
-use concoord_store::{NamedChanges, Table};
+use concoord_store::{NamedChanges, Table, Tables};
 
-use super::cluster::{Cluster, Step};
+use super::cluster::{Cluster, Node, Step};
 use super::golden_counter::{COUNTER, Counter};
 use crate::list::version;
 
@@ -59,7 +59,6 @@ impl Cluster {
     pub(super) fn work(&mut self, node: usize) {
         let has_sets = self.options.sets;
         let mut counter = self.node(node).counter.clone();
-        let store = self.node(node).disk.thread.store.clone();
         let worker = &mut self.node(node).worker;
         let finishes = worker.queue.front() == Some(&WorkerAction::Code(CodeAction::Finish));
         if worker.is_stalled
@@ -105,9 +104,7 @@ impl Cluster {
                 self.print(format_args!("the worker of {node} finds sets in its state"));
                 Event::SetsFound(number)
             }
-            WorkerAction::Snapshot(number) => {
-                Event::Snapshot(number, Ok(counter.snapshot().into()))
-            }
+            WorkerAction::Snapshot(id) => Event::Snapshot(id, Ok(counter.snapshot().into())),
             WorkerAction::Checkpoint(number, _) => {
                 self.print(format_args!("the worker of {node} writes its state and reloads it"));
                 Event::Snapshot(number, Ok(counter.snapshot().into()))
@@ -116,22 +113,8 @@ impl Cluster {
                 counter.restore(&state).unwrap();
                 Event::Restored(Ok(()))
             }
-            WorkerAction::Open(mut tables) => {
-                (worker.table, worker.changed) =
-                    (tables.remove(&COUNTER.class).unwrap_or_default(), None);
-                let record = store.reader().unwrap().get(&worker.table, KEY).unwrap();
-                counter.restore(&record.map_or(vec![0; 8].into(), |it| it.value)).unwrap();
-                Event::Restored(Ok(()))
-            }
-            WorkerAction::SaveChanges(number) => {
-                let tables = [(COUNTER.class.clone(), worker.table.clone())].into();
-                let mut changes = NamedChanges::default();
-                if let Some(index) = worker.changed.take() {
-                    changes.of(&COUNTER.class).put(KEY, index, counter.snapshot());
-                    self.print(format_args!("the worker of {node} hands over the changed counter"));
-                }
-                Event::Changes(number, SavedChanges::Complete(tables, changes))
-            }
+            WorkerAction::Open(tables) => self.open_counter(node, tables),
+            WorkerAction::SaveChanges(number) => self.save_changes(node, number),
             // This worker keeps no records in memory.
             WorkerAction::Stored(_) => return self.work(node),
             WorkerAction::Code(action) => self.change_code(node, action),
@@ -144,6 +127,25 @@ impl Cluster {
             self.schedule(node, Step::Work);
         }
         self.step(node, event);
+    }
+
+    fn open_counter(&mut self, node: usize, mut tables: Tables) -> Event {
+        let Node { worker, counter, disk, .. } = self.node(node);
+        (worker.table, worker.changed) = (tables.remove(&COUNTER.class).unwrap_or_default(), None);
+        let record = disk.thread.store.reader().unwrap().get(&worker.table, KEY).unwrap();
+        counter.restore(record.as_ref().map_or(&[0; 8], |it| &it.value)).unwrap();
+        Event::Restored(Ok(()))
+    }
+
+    fn save_changes(&mut self, node: usize, number: u64) -> Event {
+        let Node { worker, counter, .. } = self.node(node);
+        let tables = [(COUNTER.class.clone(), worker.table.clone())].into();
+        let mut changes = NamedChanges::default();
+        if let Some(index) = worker.changed.take() {
+            changes.of(&COUNTER.class).put(KEY, index, counter.snapshot());
+            self.print(format_args!("the worker of {node} hands over the changed counter"));
+        }
+        Event::Changes(number, SavedChanges::Complete(tables, changes))
     }
 
     fn change_code(&mut self, node: usize, action: CodeAction) -> Event {

@@ -97,7 +97,7 @@ impl World {
                 self.post(node, Event::Restored(Ok(())));
             }
             CodeAction::Migrate(migration) => {
-                self.begin_migration(node, migration, Stage::Background)
+                self.begin_migration(node, migration, Stage::Background);
             }
             CodeAction::Prepare(migration) => {
                 self.begin_migration(node, migration, Stage::Block);

@@ -141,54 +141,21 @@ impl World {
 
     /// Runs the worker's next request.
     pub(super) fn run_worker(&mut self, node: usize) {
-        let (crash_on_poison, has_sets) = (self.crash_on_poison.contains(&node), self.has_sets);
         let slot = &mut self.nodes[node];
-        let appends_to_skip = self.appends_to_skip.get_mut(&node).filter(|left| **left > 0);
         slot.worker.working = false;
         let Some(request) = slot.worker.requests.pop_front() else { return };
-        let mut list = List(Arc::clone(&slot.list));
+        let list = List(Arc::clone(&slot.list));
         let event = match request {
             WorkerAction::Apply { index, time_ms, clock_ms, version, mut calls } => {
                 if calls.is_empty() {
                     return self.wake_worker(node);
                 }
-                let HostedCall { number, step } = calls.remove(0);
-                slot.worker.versions.check(&step);
-                let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
-                let arguments = Arguments::decode(&arguments).unwrap();
-                let objects = &mut slot.worker.objects;
+                let call = calls.remove(0);
                 if !calls.is_empty() {
                     let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                     slot.worker.requests.push_front(rest);
                 }
-                // The end of some sessions crashes the worker as well.
-                let is_end = matches!(step, HostedStep::EndSession(it) if it.0.is_multiple_of(3));
-                let is_poison = matches!(arguments.positional.first(), Some(Value::Int(..0)));
-                if crash_on_poison && (is_end || is_poison) {
-                    slot.worker.crashing_call = Some(number);
-                    if is_end {
-                        self.record("worker crashed on a session end");
-                    }
-                    Event::CallCrashed(number)
-                } else {
-                    self.has_run_poison |= is_poison;
-                    let outcome = manage(objects, &step).unwrap_or_else(|| {
-                        let (before, at) = (list.0.lock().unwrap().len(), (&*method, &arguments));
-                        let entry = Step { index, time_ms, ..Step::default() };
-                        let value = append(&mut list, appends_to_skip, at, entry);
-                        let list = list.0.lock().unwrap();
-                        if list.len() > before {
-                            objects.set_exists(name_of(step.object().unwrap()), true);
-                            // A block has no versions.
-                            objects.appended(&list, if version < Version::V2 { 0 } else { index });
-                        }
-                        Outcome::Returned(value.encode().unwrap())
-                    });
-                    if method == "append" {
-                        self.check_append(node, index);
-                    }
-                    Event::Done(vec![StepProgress::Ended(number, outcome)], None)
-                }
+                self.run_step(node, call, Step { index, time_ms, version, ..Step::default() })
             }
             WorkerAction::Read { calls, .. } => {
                 let outcome = |HostedCall { number, step }: &HostedCall| {
@@ -200,7 +167,7 @@ impl World {
                 };
                 Event::Done(calls.iter().map(outcome).collect(), None)
             }
-            WorkerAction::Snapshot(id) if has_sets => Event::SetsFound(id),
+            WorkerAction::Snapshot(id) if self.has_sets => Event::SetsFound(id),
             WorkerAction::Snapshot(id) => {
                 Event::Snapshot(id, Ok(slot.worker.objects.block(&list.0.lock().unwrap())))
             }
@@ -229,6 +196,46 @@ impl World {
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, event));
         self.wake_worker(node);
+    }
+
+    fn run_step(
+        &mut self,
+        node: usize,
+        HostedCall { number, step }: HostedCall,
+        at: Step,
+    ) -> Event {
+        let slot = &mut self.nodes[node];
+        slot.worker.versions.check(&step);
+        let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
+        let arguments = Arguments::decode(&arguments).unwrap();
+        // The end of some sessions crashes the worker as well.
+        let is_end = matches!(step, HostedStep::EndSession(it) if it.0.is_multiple_of(3));
+        let is_poison = matches!(arguments.positional.first(), Some(Value::Int(..0)));
+        if self.crash_on_poison.contains(&node) && (is_end || is_poison) {
+            slot.worker.crashing_call = Some(number);
+            if is_end {
+                self.record("worker crashed on a session end");
+            }
+            return Event::CallCrashed(number);
+        }
+        self.has_run_poison |= is_poison;
+        let appends_to_skip = self.appends_to_skip.get_mut(&node).filter(|left| **left > 0);
+        let (objects, mut list) = (&mut slot.worker.objects, List(Arc::clone(&slot.list)));
+        let outcome = manage(objects, &step).unwrap_or_else(|| {
+            let before = list.0.lock().unwrap().len();
+            let value = append(&mut list, appends_to_skip, (&method, &arguments), at);
+            let list = list.0.lock().unwrap();
+            if list.len() > before {
+                objects.set_exists(name_of(step.object().unwrap()), true);
+                // A block has no versions.
+                objects.appended(&list, if at.version < Version::V2 { 0 } else { at.index });
+            }
+            Outcome::Returned(value.encode().unwrap())
+        });
+        if method == "append" {
+            self.check_append(node, at.index);
+        }
+        Event::Done(vec![StepProgress::Ended(number, outcome)], None)
     }
 
     /// Whether the node's worker has nothing to do, or can't continue.
