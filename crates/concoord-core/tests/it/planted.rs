@@ -10,11 +10,13 @@ use concoord_protocol::view::Role;
 use crate::regressions::{hidden_removal, lagging_quorum};
 use crate::sessions::cut_off_follower;
 use crate::sim::{
-    SECOND, cluster, durable_faults, durable_lock_faults, lock_faults, members_change,
-    recover_and_check, survive_faults,
+    SECOND, cluster, durable_faults, durable_lock_faults, hosted_faults, lock_faults,
+    members_change, recover_and_check, survive_faults,
 };
-use crate::world::World;
+use crate::store_faults::{damaged_store, names};
+use crate::upgrade_faults::upgrades;
 use crate::world::disk::End;
+use crate::world::{OLD, World};
 
 /// How many seeds are tried before a bug counts as not found.
 const SEEDS: u64 = 600;
@@ -32,6 +34,8 @@ const WAITER_STARVED: &str = "a lock client waits for ever";
 /// The consensus library checks how far a new leader's log is persisted.
 const PERSISTED: &str = "assertion `left == right` failed\n  left: ";
 const DISK_STATE_LOST: &str = "persisted records were lost or changed";
+const FALSE_DIVERGENCE: &str = "no object has diverged";
+const STORES_DIFFER: &str = "the stores of nodes";
 
 fn faults(seed: u64) -> World {
     match seed % 3 {
@@ -179,7 +183,8 @@ fn a_reordered_entry_is_found() {
 
 #[test]
 fn a_snapshot_without_sessions_is_found() {
-    is_found("snapshot-without-sessions", &[APPLIED_TWICE, LOST_WRITE, REPLICAS_DIFFER], durable);
+    let by = [APPLIED_TWICE, LOST_WRITE, REPLICAS_DIFFER, FALSE_DIVERGENCE];
+    is_found("snapshot-without-sessions", &by, durable);
 }
 
 #[test]
@@ -256,6 +261,7 @@ fn going_solo_after_a_missed_removal_is_found() {
 fn a_missing_fallback_snapshot_is_found() {
     is_found("no-fallback-snapshot", &[CALL_UNANSWERED], |seed| {
         let mut world = World::new(seed);
+        world.release = OLD;
         lagging_quorum(&mut world);
         recover_and_check(&mut world);
         world
@@ -288,4 +294,60 @@ fn a_learner_counted_as_a_voter_is_found() {
         recover_and_check(&mut world);
         world
     });
+}
+
+#[test]
+fn dropped_changes_of_an_incomplete_checkpoint_are_found() {
+    is_found("incomplete-changes-dropped", &[STORES_DIFFER], hosted_faults);
+}
+
+#[test]
+fn dropped_changes_of_a_merged_checkpoint_are_found() {
+    is_found("merged-changes-dropped", &[STORES_DIFFER], durable);
+}
+
+#[test]
+fn a_checkpoint_without_late_results_is_found() {
+    let by = [REPLICAS_DIFFER, CALL_UNANSWERED, FALSE_DIVERGENCE];
+    is_found("late-results-omitted", &by, hosted_faults);
+}
+
+#[test]
+fn a_deleted_record_that_stays_is_found() {
+    is_found("deleted-record-kept", &[REPLICAS_DIFFER], durable);
+}
+
+#[test]
+fn a_log_that_is_cut_before_its_checkpoint_is_stored_is_found() {
+    is_found(
+        "log-cut-before-commit",
+        &["Gap {", "Truncated {", "a persisted snapshot is lost"],
+        durable,
+    );
+}
+
+#[test]
+fn a_worker_that_forgets_unstored_records_is_found() {
+    is_found("worker-told-early", &["are not its objects"], names);
+}
+
+#[test]
+fn a_store_that_is_used_before_it_has_its_snapshot_is_found() {
+    is_found("snapshot-not-awaited", &["lacks its snapshot"], durable);
+}
+
+#[test]
+fn a_pause_without_a_checkpoint_is_found() {
+    is_found("pause-without-checkpoint", &["the draft lacks changes"], upgrades);
+}
+
+#[test]
+fn an_outdated_backup_is_found() {
+    is_found("backup-outdated", &["the backup of node"], hosted_faults);
+}
+
+#[test]
+fn a_lost_write_that_is_loaded_is_found() {
+    let by = [REPLICAS_DIFFER, LOST_WRITE, APPLIED_TWICE, STALE_READ];
+    is_found("loaded-table-unchecked", &by, damaged_store);
 }
