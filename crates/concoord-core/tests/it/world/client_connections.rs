@@ -120,6 +120,7 @@ impl World {
         let Some(connection) = self.connections.get(&id) else {
             return self.answers.push((id.0, answer));
         };
+        self.trace(connection.node, || format!("to client {}: {answer:?}", connection.client.0));
         self.count_answer(connection.client, &answer);
         let mut frame = BytesMut::new();
         write_frame(&answer, &mut frame);
@@ -138,6 +139,7 @@ impl World {
                     && let Some(frame) = take_frame(&mut bytes, CLIENT_FRAME_BYTES_MAX).unwrap()
                 {
                     let request: Request = read_message(&frame).unwrap();
+                    self.trace(node, || format!("from client {}: {request:?}", client.0));
                     self.count_request(client, &request);
                     if matches!(request, Request::Call(_)) && self.random.chance(DUPLICATE_PERCENT)
                     {

@@ -182,7 +182,7 @@ impl World {
             let status = node.replica.as_ref().map(Replica::status);
             text += &format!("node {at} {} stopped {:?}: {status:#?}\n", node.id, node.stopped);
         }
-        text
+        text + &self.unfinished_lock_clients()
     }
 
     /// Applied index, digest and node of each member that has the object.

@@ -45,7 +45,7 @@ struct LockClient {
     left: usize,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Holding {
     token: u64,
     /// How many sessions of the client had ended before.
@@ -86,6 +86,15 @@ impl World {
 
     pub(crate) fn are_lock_clients_done(&self) -> bool {
         self.lock_clients.all.iter().all(|this| this.open.is_none() && this.holding.is_none())
+    }
+
+    pub(super) fn unfinished_lock_clients(&self) -> String {
+        let all = self.lock_clients.all.iter();
+        let unfinished = all.filter(|this| this.open.is_some() || this.holding.is_some());
+        let line = |this: &LockClient| {
+            format!("client {} calls {:?}, holds {:?}\n", this.client.0, this.open, this.holding)
+        };
+        unfinished.map(line).collect()
     }
 
     pub(super) fn has_parked(&self) -> bool {
