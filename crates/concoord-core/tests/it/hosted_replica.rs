@@ -540,6 +540,21 @@ fn acknowledgement_of_an_idle_client_deletes_its_replies() {
     assert_eq!(harness.work(), 1, "the session lives");
 }
 
+/// The client waited for ever, and with it all of its later calls.
+#[test]
+fn cancellation_is_answered_although_the_old_connection_of_its_call_seems_open() {
+    let mut harness = Harness::new(1);
+    harness.call(0, 1, "append", 0);
+    let parked = harness.open_calls.pop().unwrap();
+    harness.step(Event::Done(vec![StepProgress::Parked(parked.number)], None));
+    let call = parked.step.label().0;
+    harness.step(Event::Request(ConnectionId(2), Request::Cancel(call)));
+    harness.work();
+    let outcome = Outcome::Refused(Refusal::Cancelled);
+    let reply = (ConnectionId(2), Answer::Reply { sequence: call.sequence, outcome });
+    assert!(harness.answers.contains(&reply), "{:?}", harness.answers);
+}
+
 #[test]
 fn object_name_may_have_1024_bytes() {
     let mut harness = Harness::new(1);

@@ -60,10 +60,18 @@ impl Requests {
         let waiting = self.end_request(RequestKey::Call(call));
         let parked = self.unpark(call);
         let cancelled = self.end_request(RequestKey::Cancel(call));
-        if let Some(connection) = waiting.or(parked).or(cancelled)
-            && let Some(replies) = self.connections.replies(connection)
-        {
-            replies.send(connection, (call.sequence, outcome), actions);
+        let called = waiting.or(parked).or(cancelled);
+        let mut send = |connection, outcome| {
+            if let Some(replies) = self.connections.replies(connection) {
+                replies.send(connection, (call.sequence, outcome), actions);
+            }
+        };
+        // One of the two connections has broken then, although this replica has not noticed it.
+        if let Some(connection) = cancelled.filter(|_| cancelled != called) {
+            send(connection, outcome.clone());
+        }
+        if let Some(connection) = called {
+            send(connection, outcome);
         }
     }
 
