@@ -17,6 +17,7 @@ __all__ = [
     "LocalObject",
     "LoopCalls",
     "NativeMethod",
+    "Records",
     "SentCalls",
     "Worker",
     "__version__",
