@@ -159,6 +159,27 @@ def test_session_ends_in_many_objects_in_bounded_steps(accounts: WorkerProcess) 
         assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
 
 
+def test_session_ends_in_the_same_objects_whether_or_not_they_are_stored() -> None:
+    ended = []
+    for is_stored in (True, False):
+        with WorkerProcess(ACCOUNT) as worker:
+            worker.apply(*(call(name, "watch", session=7) for name in range(600)))
+            if is_stored:
+                worker.checkpoint()
+            worker.apply(lost(7))
+            ended.append([name for name in range(600) if look(worker, name, "texts")])
+    assert ended[0] == ended[1]
+    assert len(ended[0]) == 500
+
+
+def test_object_sees_sessions_end_in_their_order(accounts: WorkerProcess) -> None:
+    accounts.apply(*(call(name, "watch", session=7) for name in range(1200)))
+    accounts.apply(call(999, "watch", session=8))
+    accounts.checkpoint()
+    accounts.apply(lost(7), lost(8))
+    assert look(accounts, 999, "texts") == ["lost 7", "lost 8"]
+
+
 def test_call_for_a_lost_session_can_be_cancelled_and_ends_with_its_object() -> None:
     with WorkerProcess(ACCOUNT) as worker:
         assert worker.apply(*(call(name, "watch", session=7) for name in "abc")) == [1, 1, 1]

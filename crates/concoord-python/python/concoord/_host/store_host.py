@@ -26,8 +26,6 @@ from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header,
 from concoord._host.state import fork, open_pipe
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from concoord._concoord import Records
     from concoord._host.classes import Classes
     from concoord._host.host import Step
@@ -110,8 +108,7 @@ class StoreHost(Host):
         """Begin a step."""
         key = step[4]
         if key is not None:
-            if self._is_ending:
-                self._end_pending_sessions(key)
+            self._end_pending_sessions(key)
             if self._has_overdue_timers:
                 while self._fire_next(key):
                     pass
@@ -176,6 +173,7 @@ class StoreHost(Host):
             names = self._objects.names(class_name, start, SWEPT_MAX)
             self._objects.fetch((class_name, name) for name in names)
             for name in names:
+                self._end_pending_sessions((class_name, name))
                 self._call_lost_hook((class_name, name))
             if len(names) == SWEPT_MAX:
                 header.sweep = sessions, OBJECT + names[-1].encode() + b"\0"
@@ -185,8 +183,8 @@ class StoreHost(Host):
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""
         prefix = SESSION_KEY.pack(SESSION, session, sequence)
-        stored = [key for name in self._classes for key in self._stored_with(name, prefix)]
-        for key in [*stored, *self._with_sessions]:
+        for key in [key for name in self._classes for key in self._objects_of(name, prefix)]:
+            self._end_pending_sessions(key)
             found = self._objects.find(key)
             if found is not None and found.waits.is_parked(session, sequence):
                 self._enter(key)
@@ -333,23 +331,33 @@ class StoreHost(Host):
     def _replace(self, key: Key, instance: Any) -> None:
         self._objects.replace(key, instance)
 
-    def _stored_with(self, class_name: str, prefix: bytes) -> Iterator[Key]:
-        """Yield the unchanged objects that have keys with that prefix in the index of sessions."""
+    def _objects_of(self, class_name: str, prefix: bytes) -> list[Key]:
+        """Return the objects of the first keys with that prefix in the index of sessions.
+
+        Which objects count as changed depends on when a checkpoint ends. The result does not.
+        """
         self._leave()
-        for stored in self._objects.stored_keys(class_name, prefix):
-            key = class_name, stored[SESSION_KEY.size :].decode()
-            if key not in self._objects.changed:
-                yield key
+        changed = self._objects.changed
+        stored = (
+            key
+            for key in self._objects.stored_keys(class_name, prefix)
+            if (class_name, key[SESSION_KEY.size :].decode()) not in changed
+        )
+        keys = list(itertools.islice(stored, SWEPT_MAX))
+        for of, name in self._with_sessions:
+            if of == class_name:
+                own = changed[of, name].keys(name.encode())
+                keys += (key for key in own if key.startswith(prefix))
+        return [(class_name, key[SESSION_KEY.size :].decode()) for key in sorted(keys)[:SWEPT_MAX]]
 
     def _end_session_in(self, class_name: str, session: int) -> bool:
-        """End a session in the next objects of a class that it concerns. Return whether in all."""
-        prefix = SESSION_KEY.pack(SESSION, session, 0)[:-8]
-        stored = list(itertools.islice(self._stored_with(class_name, prefix), SWEPT_MAX))
-        keys = sorted({*stored, *(key for key in self._with_sessions if key[0] == class_name)})
+        """End a session in its next objects of a class. Return whether none is left."""
+        keys = self._objects_of(class_name, SESSION_KEY.pack(SESSION, session, 0)[:-8])
         self._objects.fetch(keys)
-        for key in keys:
+        for key in sorted(set(keys)):
+            self._end_pending_sessions(key)
             self._end_session_at(key, session)
-        return len(stored) < SWEPT_MAX
+        return len(keys) < SWEPT_MAX
 
     def _end_session_at(self, key: Key, session: int) -> None:
         found = self._objects.find(key)
@@ -368,8 +376,10 @@ class StoreHost(Host):
             waits.stop_timer(call.number)
 
     def _end_pending_sessions(self, key: Key) -> None:
-        for session in self._objects.header(key[0]).ending:
-            self._end_session_at(key, session)
+        """Nothing may run on an object that still has calls or locks of an ended session."""
+        if self._is_ending:
+            for session in self._objects.header(key[0]).ending:
+                self._end_session_at(key, session)
 
     def _has_ending(self) -> bool:
         return any(self._objects.header(name).ending for name in self._classes)
@@ -387,8 +397,7 @@ class StoreHost(Host):
 
     def _fire_next(self, key: Key) -> bool:
         """Fire the first timer of an object, if that is due. Return whether it was."""
-        if self._is_ending:
-            self._end_pending_sessions(key)
+        self._end_pending_sessions(key)
         self._enter(key)
         loaded = self._objects.changed[key]
         timer = loaded.waits.first_timer()
@@ -430,9 +439,13 @@ class StoreHost(Host):
             timer = _waits.current().timers[0]
             _waits.current().stop_timer(timer.number)
             dropped = f"a call of {timer.method} that call_later set"
+        elif any(self._objects.header(name).pending for name in self._hooked):
+            for header in map(self._objects.header, self._hooked):
+                header.pending, header.sweep = [], None
+            dropped = f"the pending calls of {LOST_HOOK}"
         else:
             for header in map(self._objects.header, self._classes):
-                header.ending, header.pending, header.sweep = [], [], None
-            self._is_ending = False
-            dropped = "the pending calls for sessions that have ended"
+                del header.ending[:1]
+            self._is_ending = self._has_ending()
+            dropped = "the pending calls for a session that has ended"
         sys.stderr.write(f"dropped {dropped}: it crashes workers\n")
