@@ -13,7 +13,7 @@
 //! - The *segment allocator* creates the next segment before it is needed, and deletes old ones.
 //! - The *snapshot writer* writes snapshots, and deletes old ones.
 //!
-//! Checkpoints go to the store, which has [a thread](store_thread) of its own.
+//! Checkpoints go to the store, which has a thread of its own.
 //!
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 

@@ -66,7 +66,7 @@ impl Requests {
                 replies.send(connection, (call.sequence, outcome), actions);
             }
         };
-        // One of the two connections has broken then, although this replica has not noticed it.
+        // If the cancellation came on another connection, one of the two has broken unnoticed.
         if let Some(connection) = cancelled.filter(|_| cancelled != called) {
             send(connection, outcome.clone());
         }
