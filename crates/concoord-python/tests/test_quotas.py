@@ -135,7 +135,7 @@ def test_full_cluster_refuses_additions_and_serves_everything_else(replicas: Lim
     replicas.until(lambda: works(lambda: values.put(0, BLOB)))
     assert gateway.ask("POST", "call/Queue/put", ["job"], Idempotency_Key="k") is None
     assert jobs.qsize() == 1
-    assert "within its quotas again" in replicas.log(0)
+    replicas.until(lambda: "within its quotas again" in replicas.log(0))
 
 
 def test_hosted_objects_are_not_created_and_then_not_written(replicas: Limited) -> None:
@@ -200,7 +200,8 @@ def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: L
     values = Map(session=replicas.session)
     assert not works(lambda: values.put(-1, 0))
     assert len(values) == count
-    assert "--quota has no effect, since the cluster has a quota of 2.0 MiB" in replicas.log(0)
+    warning = "--quota has no effect, since the cluster has a quota of 2.0 MiB"
+    replicas.until(lambda: warning in replicas.log(0))
     for number in range(10, count):
         values.remove(number)
     deleted = time.monotonic()
@@ -260,7 +261,7 @@ def test_operator_changes_quotas(replicas: Limited) -> None:
     after = replicas.quota()
     assert (after["stored"]["quota"], after["refusing"]) == (1 << 30, "nothing")
     assert after["memory"]["quota"] == before["memory"]["quota"]
-    assert re.search(r'"event":"quota".*"--quota 1073741824"', replicas.log(0))
+    replicas.until(lambda: re.search(r'"event":"quota".*"--quota 1073741824"', replicas.log(0)))
     assert replicas.attempt("quota", "-b", replicas.boot, "--quota", "0").returncode == 2
 
     replicas.quota("--memory-quota", "100kB")
