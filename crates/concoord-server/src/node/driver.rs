@@ -48,8 +48,8 @@ use crate::storage::{
 };
 use crate::task::Task;
 
-/// How often the driver yields before a turn at most. It yields again only if that has brought at
-/// least [`NEW_EVENTS_MIN`].
+/// How often the driver yields before a turn at most. It yields only if at least [`NEW_EVENTS_MIN`]
+/// have arrived since the last time.
 const COLLECT_MAX: usize = 16;
 const NEW_EVENTS_MIN: usize = 2;
 
@@ -398,17 +398,18 @@ impl Driver {
         None
     }
 
-    /// Yields, so that tasks with readable sockets can post their events for this turn. Repeats that
-    /// while it brings more: each log entry and each message to a peer then carries more calls.
+    /// Yields while events keep arriving, so that tasks with readable sockets can post theirs for
+    /// this turn. Each log entry and each message to a peer then carries more calls. A lone event is
+    /// not worth it, since yielding costs a system call.
     async fn collect_events(&self) {
         let mut collected = 0;
         for _ in 0..COLLECT_MAX {
-            tokio::task::yield_now().await;
             let pending = self.inbox.len();
             if pending < collected + NEW_EVENTS_MIN {
                 return;
             }
             collected = pending;
+            tokio::task::yield_now().await;
         }
     }
 
