@@ -62,7 +62,7 @@ impl Origin {
 }
 
 /// A connection of a client to one replica. Other replicas may use the same number for another
-/// connection.
+/// connection. A newer connection has a greater number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnectionId(pub u64);
 

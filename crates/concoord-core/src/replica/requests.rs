@@ -106,6 +106,14 @@ impl Requests {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
+        // The client has given up this connection, and the request is late. It must not divert the
+        // reply from the copy on the new connection.
+        if let Request::Call(Call { session, .. }) | Request::Cancel(CallId { session, .. }) =
+            request
+            && self.activity.has_moved_from(session, connection)
+        {
+            return actions.push(Action::Disconnect(connection));
+        }
         let within_limits = match request {
             Request::Open => self.open_session(connection, facts.id()),
             Request::Call(call) => self.call(connection, call, facts, actions),

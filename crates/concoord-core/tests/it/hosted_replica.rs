@@ -555,6 +555,20 @@ fn cancellation_is_answered_although_the_old_connection_of_its_call_seems_open()
     assert!(harness.answers.contains(&reply), "{:?}", harness.answers);
 }
 
+/// TCP may deliver a call after the client has closed its connection and has sent it on a new one.
+#[test]
+fn late_copy_of_a_call_does_not_divert_its_reply() {
+    let mut harness = Harness::new(1);
+    let call = harness.next_call(0, "append", 0);
+    let (old, new) = (ConnectionId(1), ConnectionId(2));
+    harness.step(Event::Request(new, Request::Call(call.clone())));
+    harness.step(Event::Request(old, Request::KeepAlive(call.session)));
+    harness.step(Event::Request(old, Request::Call(call)));
+    assert_eq!(harness.disconnected, [old]);
+    assert_eq!(harness.work(), 1);
+    assert!(matches!(harness.answers.pop(), Some((to, Answer::Reply { .. })) if to == new));
+}
+
 #[test]
 fn object_name_may_have_1024_bytes() {
     let mut harness = Harness::new(1);

@@ -34,7 +34,7 @@ use crate::replica::base::{Actions, Facts};
 
 #[derive(Default)]
 pub(super) struct SessionActivity {
-    /// The connection that each session was last active on.
+    /// The newest open connection that each session was active on.
     connections: BTreeMap<SessionId, ConnectionId>,
     /// Sessions that were active here and are not reported to the leader yet.
     unreported: BTreeSet<SessionId>,
@@ -52,7 +52,13 @@ impl SessionActivity {
     pub(super) fn active(&mut self, session: SessionId, connection: ConnectionId, now: Duration) {
         self.renew(session, now);
         self.unreported.insert(session);
-        self.connections.insert(session, connection);
+        let newest = self.connections.entry(session).or_insert(connection);
+        *newest = connection.max(*newest);
+    }
+
+    /// Whether the session has been active on a newer connection that is still open.
+    pub(super) fn has_moved_from(&self, session: SessionId, connection: ConnectionId) -> bool {
+        self.connections.get(&session).is_some_and(|newest| *newest > connection)
     }
 
     /// Marks sessions that must be reported to the leader, again if they were before: that report may
