@@ -45,6 +45,10 @@ use crate::replica::readiness::NotReady;
 /// Ticks between two requests to join.
 const JOIN_TICKS: u64 = 10;
 
+/// How long a joining replica waits for an answer from `-b`, before it joins any cluster that
+/// connects to it.
+const BOOTSTRAP_HEAD_START_MS: u64 = 2000;
+
 #[derive(Default)]
 pub(crate) struct Peers {
     contacts: Contacts,
@@ -101,7 +105,12 @@ impl Peers {
             return (Welcome::NotYet(NotReady::Founding.to_string()), Some(exit));
         }
         let joins = self.contacts.cluster();
-        let welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
+        let welcome = match welcome::check_hello(hello, joins, is_removal_unpersisted, facts) {
+            Welcome::Peer { .. } if self.must_ask_bootstrap_first(hello, facts) => {
+                Welcome::NotYet("this replica first asks the addresses of -b".into())
+            }
+            welcome => welcome,
+        };
         match &welcome {
             Welcome::Peer { .. } => self.accepted(hello, facts),
             Welcome::Refused(reason) => {
@@ -126,6 +135,15 @@ impl Peers {
             | Welcome::Removed(_) => {}
         }
         (welcome, None)
+    }
+
+    /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`. A
+    /// member of another cluster may have had its address.
+    fn must_ask_bootstrap_first(&self, hello: &PeerHello, facts: Facts<'_>) -> bool {
+        facts.phase == Phase::Joining
+            && self.contacts.cluster().is_none()
+            && !self.contacts.is_bootstrap(&hello.member.address)
+            && facts.clock.uptime_ms() < BOOTSTRAP_HEAD_START_MS
     }
 
     /// This replica has accepted that hello.

@@ -298,6 +298,25 @@ fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
     }
 }
 
+/// A cluster greets the address of a killed member, where a replica for another cluster starts.
+#[test]
+fn joining_replica_prefers_its_bootstrap_to_an_earlier_greeting() {
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        (world.same_host, world.expects_split_brain) = (true, true);
+        cluster(&mut world, 2);
+        let elsewhere = world.add_node();
+        world.start(elsewhere, vec![]);
+        world.crash(1, End::Killed);
+        world.run_for(SECOND);
+        world.partition(1, elsewhere);
+        world.start(1, vec![world.address(elsewhere)]);
+        world.run_for(SECOND);
+        world.heal();
+        world.wait_for(20 * SECOND, |world| world.role(elsewhere, 1) == Some(Role::Voter));
+    }
+}
+
 /// A member has missed two recovery epochs. At the address of a former member it finds a newcomer
 /// that is still joining and accepts all connections. The newcomer must tell it that it was left
 /// behind.
