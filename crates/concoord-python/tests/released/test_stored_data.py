@@ -6,6 +6,7 @@ import contextlib
 import json
 import pickle
 import queue
+import random
 import runpy
 import shutil
 import signal
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 from depot import Parcel, UnknownParcelError
 from readings import DAY, NAMES, Gateway, Objects, read_all, text
-from replicas import CLASSES, HERE, THIS_BUILD, Replicas
+from replicas import CLASSES, HERE, PATIENCE_SECONDS, THIS_BUILD, Replicas
 
 import concoord
 from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError
@@ -127,6 +128,39 @@ def test_data_folders_have_every_value_before_and_after_the_version_is_raised(st
     # Each replica has used its own folder, and not the state of another one.
     assert sorted(member["id"] for member in stored.compare()["members"]) == RECORDED["members"]
     assert not any("snapshot sent" in stored.log(n) for n in range(3))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
+)
+def test_conversion_survives_kills(stored, seed):
+    """The replicas are killed as soon as one creates its store, and then at later writes."""
+    stored.use_stored_python()
+    pause = random.Random(seed)
+
+    def writes() -> set[tuple[str, int]]:
+        with contextlib.suppress(FileNotFoundError):
+            return {(str(it), it.stat().st_mtime_ns) for it in stored.folder.glob("?/store-*")}
+        return set()
+
+    for longest_pause in 0.002, 0.02, 0.1:
+        before, end = writes(), time.monotonic() + PATIENCE_SECONDS
+        for n in range(3):
+            stored.launch(n, *THIS_BUILD, "replica", "-b", stored.boot, *KEEP_SESSIONS)
+        while writes() == before:
+            assert time.monotonic() < end, stored.logs()
+            time.sleep(0.001)
+        time.sleep(pause.uniform(0, longest_pause))
+        for process in stored.processes.values():
+            process.kill()
+        for n in range(3):
+            stored.stop(n, signal.SIGKILL)
+
+    stored.start([0, 1, 2], THIS_BUILD, *KEEP_SESSIONS)
+    stored.until(lambda: stored.status()["version"] > 1)
+    check_values(stored, stored.open_gateway())
+    assert sorted(member["id"] for member in stored.compare()["members"]) == RECORDED["members"]
+    assert not any("damaged" in stored.log(n) for n in range(3))
 
 
 def test_backup_has_every_value_with_its_stored_code(stored):
