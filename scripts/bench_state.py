@@ -2,6 +2,7 @@
 
 For each state, it starts durable replicas and fills them. Meanwhile, and during a backup, a join
 and an upgrade, one more client calls every 5 ms. A figure is the median of several runs.
+Only the first one has an upgrade, which takes longer than all the rest.
 Memory is the proportional set size of a replica with its worker and their child processes, on
 Linux.
 """
@@ -195,7 +196,7 @@ class Run:
     def _at_least(self, name: str, figure: float) -> None:
         self.figures[name] = max(self.figures[name], figure)
 
-    def measure(self) -> dict[str, float]:
+    def measure(self, *, with_upgrade: bool) -> dict[str, float]:
         """Return the figures."""
         cluster, backup = self.cluster, self.cluster.folder / "backup"
         for _ in range(self.state.replicas):
@@ -209,7 +210,11 @@ class Run:
         self.figures["backup, MiB"] = backup.stat().st_size / MIB
         backup.unlink()
         if self.state.replicas > 1:
-            self._join_and_upgrade()
+            with self.measured("join"):
+                cluster.add()
+            cluster.remove_last()
+            if with_upgrade:
+                self._upgrade()
         self.figures["new leaders"] = cluster.term() - term
         with self.measured("restart", with_calls=False):
             cluster.restart()
@@ -221,10 +226,7 @@ class Run:
             self._measure_latencies()
         return self.figures
 
-    def _join_and_upgrade(self) -> None:
-        with self.measured("join"):
-            self.cluster.add()
-        self.cluster.remove_last()
+    def _upgrade(self) -> None:
         (self.cluster.folder / "accounts.py").write_text(f"{SOURCE}\n# A new version.\n")
         with self.measured("upgrade"):
             self.cluster.run("upgrade", CLASS)
@@ -299,19 +301,19 @@ def main() -> None:
         return
     states = {name: STATES[name] for name in options.states or list(STATES)[:-1]}
     for name, state in states.items():
-        runs = []
+        runs: list[dict[str, float]] = []
         for _ in range(options.runs):
             cluster = Cluster(Path(tempfile.mkdtemp(prefix="concoord-state-")), options.cache)
             try:
-                runs.append(Run(cluster, state).measure())
+                runs.append(Run(cluster, state).measure(with_upgrade=not runs))
             finally:
                 cluster.close()
                 shutil.rmtree(cluster.folder)
         print(name)
         for figure in runs[0]:
-            print(
-                f"  {figure:34}{statistics.median(run[figure] for run in runs):10.2f}", flush=True
-            )
+            each = [run[figure] for run in runs if figure in run]
+            spread = f"   {min(each):.2f} to {max(each):.2f}" if len(each) > 1 else ""
+            print(f"  {figure:34}{statistics.median(each):10.2f}{spread}", flush=True)
 
 
 if __name__ == "__main__":
