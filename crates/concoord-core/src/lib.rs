@@ -15,6 +15,7 @@ pub mod builtin;
 pub mod classes;
 pub mod error;
 pub mod format;
+pub mod journal;
 mod machine;
 pub mod object;
 pub mod peer;

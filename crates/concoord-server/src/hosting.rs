@@ -1,6 +1,6 @@
 //! The worker, which hosts the objects of Python classes.
 
-pub(crate) mod journal;
+pub(crate) mod crash_file;
 pub mod local_code;
 mod migration;
 pub mod python_process;

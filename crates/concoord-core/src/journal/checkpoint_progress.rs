@@ -1,32 +1,35 @@
 //! How far the checkpoints of a worker are on their way to the store.
 
-use concoord_core::replica::{Event, SavedChanges};
 use concoord_protocol::error::ExternalError;
+
+use crate::replica::{Event, SavedChanges};
 
 /// The last checkpoint at each stage, by its number.
 #[derive(Clone, Default)]
-pub(crate) struct CheckpointProgress {
-    pub(crate) requested: u64,
-    /// The last one whose result the core has.
+pub struct CheckpointProgress {
+    /// The last one that the replica has requested.
+    pub requested: u64,
+    /// The last one whose result the replica has.
     reported: u64,
     complete: u64,
-    pub(crate) stored: u64,
+    /// The last one that the store has.
+    pub stored: u64,
     /// The last one and the reason, if that has failed.
-    pub(crate) failure: Option<(u64, ExternalError)>,
+    pub failure: Option<(u64, ExternalError)>,
 }
 
 impl CheckpointProgress {
-    /// Whether the core has the result of that checkpoint from an earlier worker.
+    /// Whether the replica has the result of that checkpoint from an earlier worker.
     pub(super) const fn is_reported(&self, number: u64) -> bool {
         number <= self.reported
     }
 
     /// Whether only a further checkpoint can bring the changes up to that one into the store.
-    pub(crate) const fn needs_another(&self, number: u64) -> bool {
+    pub const fn needs_another(&self, number: u64) -> bool {
         self.reported == self.requested && self.complete < number
     }
 
-    /// Records the result of a checkpoint. Returns the event for the core.
+    /// Records the result of a checkpoint. Returns the event for the replica.
     pub(super) fn report(&mut self, number: u64, saved: SavedChanges) -> Event {
         self.reported = number;
         self.failure = match &saved {
@@ -41,7 +44,7 @@ impl CheckpointProgress {
     }
 
     /// Whether the store lacks the last complete checkpoint.
-    pub(super) const fn is_unstored(&self) -> bool {
+    pub const fn is_unstored(&self) -> bool {
         self.stored < self.complete
     }
 }

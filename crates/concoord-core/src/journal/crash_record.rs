@@ -15,7 +15,7 @@
 //!    starts and after it has ended.
 //! 3. If the worker or the replica dies in between, that is one *strike* for this suspect.
 //! 4. A suspect with [`STRIKES_MAX`] strikes does not run again. The journal treats it like a call
-//!    that has crashed two workers: it refuses a read, and reports a logged step to the core. The
+//!    that has crashed two workers: it refuses a read, and reports a logged step to the replica. The
 //!    replicas then agree whether to skip it.
 //!
 //! # Invariants
@@ -29,29 +29,20 @@
 //! - A step that the log skips does not run again. After a restart the replica may not know yet that
 //!   the entry which skips it is committed.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use concoord_core::replica::WorkerAction;
 use concoord_protocol::call::CallId;
-use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 
-use super::crash_file::CrashFile;
+use crate::replica::WorkerAction;
 
 /// Number of strikes after which a suspect does not run again.
 const STRIKES_MAX: u8 = 2;
 
 /// The same for a step that may have finished, although the record does not say so.
 const STRIKES_MAX_IN_DOUBT: u8 = 5;
-
-/// How long a replica that stops waits to learn whether its worker is dying. The kernel frees the
-/// memory of a process before it reports its end, and systemd may be faster.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shortest time between two records of the worker's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,11 +64,21 @@ enum Suspect {
     Read(CallId),
 }
 
+/// Keeps a [`CrashRecord`] for the next process. The replica can do without, so nothing fails.
+pub trait EvidenceWriter {
+    /// Writes the evidence. It must outlive the process when this returns.
+    fn write(&self, evidence: &Evidence);
+
+    /// Starts to persist that the worker has finished all steps up to this one. Returns false if the
+    /// disk is busy with earlier ones.
+    fn write_progress(&self, step: u64) -> bool;
+}
+
 /// What the next process must know.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Evidence {
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Evidence {
     /// The boot id of the kernel.
-    boot: Option<String>,
+    boot: String,
     /// A worker has finished all steps up to this one.
     finished: u64,
     /// The entries up to this index may have finished steps that `finished` lacks.
@@ -92,8 +93,8 @@ struct Evidence {
 
 /// The record of one replica. The default, for a replica without a data folder, has no suspects.
 #[derive(Default)]
-pub(crate) struct CrashRecord {
-    file: Option<CrashFile>,
+pub struct CrashRecord {
+    file: Option<Box<dyn EvidenceWriter>>,
     evidence: Evidence,
     /// The last step that earlier processes have finished.
     finished_before: u64,
@@ -110,21 +111,21 @@ pub(crate) struct CrashRecord {
     answered: u64,
     /// The progress that was last recorded, and when.
     progress: u64,
-    progress_at: Option<Instant>,
+    progress_at: Option<Duration>,
 }
 
 impl CrashRecord {
-    /// Continues the record in that file. `last_index` is the last entry in the replica's log.
-    pub(crate) fn open(path: &Path, replica: ReplicaId, boot: String, last_index: u64) -> Self {
-        let (file, found) = match CrashFile::open::<Evidence>(path, replica) {
-            Ok(opened) => opened,
-            Err(error) => {
-                let path = path.display();
-                tracing::warn!("calls that kill this replica can't be found: {path}: {error}");
-                return Self::default();
-            }
-        };
+    /// Continues from the evidence and the progress that were `found` in the file. `last_index` is
+    /// the last entry in the replica's log.
+    #[must_use]
+    pub fn open(
+        file: Box<dyn EvidenceWriter>,
+        found: Option<(Evidence, u64)>,
+        boot: String,
+        last_index: u64,
+    ) -> Self {
         let mut this = Self { file: Some(file), last_index_before: last_index, ..Self::default() };
+        let is_same_boot = found.as_ref().is_some_and(|(evidence, _)| evidence.boot == boot);
         if let Some((evidence, progress)) = found {
             this.finished_before = evidence.finished.max(progress);
             this.steps_left = SUSPECT_STEPS_MAX;
@@ -133,29 +134,23 @@ impl CrashRecord {
                 Evidence { finished: this.finished_before, has_stopped_idle: false, ..evidence };
             this.strike();
         }
-        if this.evidence.boot.as_ref() != Some(&boot) {
+        if !is_same_boot {
             this.evidence.doubtful_index = last_index;
-            this.evidence.boot = Some(boot);
+            this.evidence.boot = boot;
         }
         this.save();
         this
     }
 
-    /// Records that the replica stops. Its worker must still be supervised.
-    pub(crate) async fn close(record: &RefCell<Self>) {
-        let running = record.borrow().evidence.running;
-        let end = Instant::now() + STOP_TIMEOUT;
-        while running.is_some()
-            && record.borrow().evidence.running == running
-            && Instant::now() < end
-        {
-            tokio::time::sleep(STOP_POLL_INTERVAL).await;
-        }
-        record.borrow_mut().stop();
+    /// Returns the number of the suspect that the worker runs now.
+    #[must_use]
+    pub fn running(&self) -> Option<u64> {
+        let running = self.evidence.running?;
+        self.suspects.iter().find(|(_, (it, _))| *it == running).map(|(number, _)| *number)
     }
 
     /// The replica stops, so the suspect that still runs gets no strike. Nothing is written later.
-    pub(super) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.evidence.running = None;
         self.evidence.has_stopped_idle = self.answered >= self.requested;
         self.save();
@@ -163,7 +158,7 @@ impl CrashRecord {
     }
 
     /// Records that the worker has finished all steps up to this one. Call it in each turn.
-    pub(crate) fn record_progress(&mut self, step: u64, now: Instant) {
+    pub fn record_progress(&mut self, step: u64, now: Duration) {
         let finished = self.evidence.finished.max(step);
         self.evidence.finished = finished;
         if let Some(file) = &self.file
@@ -178,7 +173,7 @@ impl CrashRecord {
 
     /// Finds the suspects in a request, before the journal gets it. `step_of` returns the step of
     /// the call with that number.
-    pub(crate) fn examine(&mut self, action: &WorkerAction, step_of: impl Fn(u64) -> Option<u64>) {
+    pub fn examine(&mut self, action: &WorkerAction, step_of: impl Fn(u64) -> Option<u64>) {
         if let WorkerAction::Apply { calls, .. } | WorkerAction::Read { calls, .. } = action {
             self.requested = calls.last().map_or(self.requested, |call| call.number);
         }

@@ -1,7 +1,7 @@
 //! What the current process of a worker has received, and which answers it owes.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::Duration;
 
 use concoord_protocol::message::{SnapshotId, StepProgress};
 use concoord_store::NamedChanges;
@@ -18,7 +18,7 @@ pub(super) struct Progress {
     /// a second time.
     pub(super) woken: Vec<StepProgress>,
     /// When the worker began to work on the first of `awaited`.
-    pub(super) since: Option<Instant>,
+    pub(super) since: Option<Duration>,
     /// The last checkpoint that the worker knows to be stored.
     pub(super) stored: u64,
     /// Changes of checkpoints that this worker has completed, and an earlier one could not.
@@ -43,11 +43,11 @@ pub(super) enum Awaited {
 /// The worker sent an answer that does not match its requests.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it sent an unexpected answer")]
-pub(crate) struct UnexpectedAnswer;
+pub struct UnexpectedAnswer;
 
 impl Progress {
     /// Remembers that the worker owes an answer. Its time starts now if it has nothing else to do.
-    pub(super) fn expect(&mut self, awaited: Awaited, now: Instant) {
+    pub(super) fn expect(&mut self, awaited: Awaited, now: Duration) {
         if self.awaited.is_empty() {
             self.since = Some(now);
         }
@@ -59,7 +59,7 @@ impl Progress {
     pub(super) fn answered(
         &mut self,
         awaited: Awaited,
-        now: Instant,
+        now: Duration,
     ) -> Result<(), UnexpectedAnswer> {
         if self.awaited.front() != Some(&awaited) {
             return Err(UnexpectedAnswer);

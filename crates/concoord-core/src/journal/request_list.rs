@@ -4,12 +4,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
-use concoord_core::replica::WorkerAction;
 use concoord_protocol::limits::LOG_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, HostedStep, SnapshotId, ToWorker, write_frame};
 
+use crate::replica::WorkerAction;
+
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
-/// Normally the core requests one earlier, which serves as well.
+/// Normally the replica requests one earlier, which serves as well.
 const JOURNAL_BYTES_MAX: usize = 4 * LOG_BYTES_MAX;
 
 /// Number of calls since the saved state, after which the same happens. Replaying them takes a second.
@@ -19,7 +20,7 @@ pub(super) const JOURNAL_CALLS_MAX: usize = 256 << 10;
 const CALL_BYTES: usize = 64;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Requests {
+pub(super) struct RequestList {
     /// Each `Apply` and each checkpoint, and `Read` and `Snapshot` until they are answered.
     all: VecDeque<ToWorker>,
     /// Number of the calls in `Apply` requests.
@@ -34,7 +35,7 @@ pub(super) struct Requests {
     calls_sent: usize,
 }
 
-impl Requests {
+impl RequestList {
     pub(super) fn push(&mut self, request: ToWorker) {
         if let ToWorker::Apply { calls, .. } = &request {
             self.calls += calls.len();
@@ -111,7 +112,7 @@ impl Requests {
 
     /// Removes everything that a restored state replaces.
     ///
-    /// Unanswered reads stay: the core does not repeat them, and they may run on a later state.
+    /// Unanswered reads stay: the replica does not repeat them, and they may run on a later state.
     pub(super) fn keep_reads(&mut self) {
         self.all.retain(|request| matches!(request, ToWorker::Read { .. }));
         self.calls = 0;

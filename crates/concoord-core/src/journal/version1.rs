@@ -1,9 +1,11 @@
-//! When the journal of version 1 requests a newer block of all objects.
+//! The journal of version 1, which keeps a block of all objects, and when it requests a newer one.
 
-use concoord_core::replica::Event;
+use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{SnapshotId, ToWorker};
 
-use super::requests::Requests;
+use super::request_list::RequestList;
+use super::{Journal, SavedState, StartingState};
+use crate::replica::Event;
 
 #[derive(Default)]
 pub(super) struct BlockSchedule {
@@ -18,10 +20,49 @@ pub(super) struct BlockSchedule {
     failures: u32,
 }
 
+impl Journal {
+    /// Handles the block with that id, or the reason why there is none.
+    pub(super) fn end_block(
+        &mut self,
+        id: SnapshotId,
+        result: Result<SavedState, ExternalError>,
+    ) -> Option<Event> {
+        let is_snapshot =
+            matches!(self.requests.sent_state_request(id), Some(ToWorker::Snapshot(_)));
+        match result {
+            // The version was raised meanwhile.
+            Ok(_) if self.checkpoints.requested > 0 => {
+                self.requests.remove_snapshot(id);
+                None
+            }
+            Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
+                // The replica proposes a checkpoint, which then replaces the journal.
+                self.blocks.found_sets();
+                self.requests.remove_snapshot(id);
+                Some(Event::SetsFound(id))
+            }
+            Ok(SavedState { bytes, .. }) => {
+                self.blocks.saved(id);
+                self.set_saved_state(StartingState::Block(bytes.clone()));
+                self.requests.remove_until_state(id);
+                Some(Event::Snapshot(id, Ok(bytes)))
+            }
+            Err(reason) => {
+                self.blocks.failed(id);
+                self.requests.remove_snapshot(id);
+                if matches!(id, SnapshotId::Journal(_)) {
+                    tracing::warn!("the object's state can't be saved: {reason}");
+                }
+                Some(Event::Snapshot(id, Err(reason)))
+            }
+        }
+    }
+}
+
 impl BlockSchedule {
     /// Requests a newer state if too many calls would have to run again. If the state has sets, the
     /// core requests it, because the log must name the index of a checkpoint.
-    pub(super) fn request_if_due(&mut self, requests: &mut Requests) -> Option<Event> {
+    pub(super) fn request_if_due(&mut self, requests: &mut RequestList) -> Option<Event> {
         if self.is_pending || !requests.exceed_limit(2_usize.saturating_pow(self.failures)) {
             return None;
         }
@@ -36,7 +77,7 @@ impl BlockSchedule {
     }
 
     /// A snapshot was of no use, since the state has sets.
-    pub(super) const fn found_sets(&mut self) {
+    const fn found_sets(&mut self) {
         (self.has_sets, self.is_pending) = (true, true);
     }
 
@@ -45,14 +86,14 @@ impl BlockSchedule {
         self.is_pending = false;
     }
 
-    /// The snapshot with that id is complete. It may be one of the core.
-    pub(super) fn saved(&mut self, id: SnapshotId) {
+    /// The snapshot with that id is complete. It may be one of the replica.
+    fn saved(&mut self, id: SnapshotId) {
         self.failures = 0;
         self.is_pending &= id != SnapshotId::Journal(self.number);
     }
 
     /// The snapshot with that id has failed.
-    pub(super) fn failed(&mut self, id: SnapshotId) {
+    fn failed(&mut self, id: SnapshotId) {
         self.failures = self.failures.saturating_add(1);
         self.is_pending &= id != SnapshotId::Journal(self.number);
     }

@@ -30,6 +30,7 @@ const LAYERS: &[&str] = &[
     "replica::health",
     "replica::upgrades",
     "replica",
+    "journal",
 ];
 
 /// The components of a replica, which see only [`LAYERS`] up to `peer_problems`, and never each other.

@@ -1,4 +1,4 @@
-//! The file of a [`CrashRecord`](super::CrashRecord).
+//! The file of a [`CrashRecord`].
 //!
 //! It has two lines, which are overwritten in place: the worker's progress, and the evidence about
 //! suspects. Each has a checksum, and JSON with the id of the replica.
@@ -7,13 +7,16 @@
 //! failure. A line that such a failure has damaged counts as missing. Write errors are ignored: the
 //! replica can do without the file.
 
+use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
+use std::time::{Duration, Instant};
 
+use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter};
 use concoord_protocol::view::ReplicaId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,7 +27,34 @@ const PROGRESS_BYTES: usize = 64;
 /// Maximum bytes that are read.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-pub(super) struct CrashFile {
+/// How long a replica that stops waits to learn whether its worker is dying. The kernel frees the
+/// memory of a process before it reports its end, and systemd may be faster.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Continues the record in that file. `last_index` is the last entry in the replica's log.
+pub(crate) fn open(path: &Path, replica: ReplicaId, boot: String, last_index: u64) -> CrashRecord {
+    match CrashFile::open(path, replica) {
+        Ok((file, found)) => CrashRecord::open(Box::new(file), found, boot, last_index),
+        Err(error) => {
+            let path = path.display();
+            tracing::warn!("calls that kill this replica can't be found: {path}: {error}");
+            CrashRecord::default()
+        }
+    }
+}
+
+/// Records that the replica stops. Its worker must still be supervised.
+pub(crate) async fn close(record: &RefCell<CrashRecord>) {
+    let running = record.borrow().running();
+    let end = Instant::now() + STOP_TIMEOUT;
+    while running.is_some() && record.borrow().running() == running && Instant::now() < end {
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
+    }
+    record.borrow_mut().stop();
+}
+
+struct CrashFile {
     file: File,
     replica: ReplicaId,
     /// To the thread that writes the progress, so that a slow disk delays no call.
@@ -34,10 +64,7 @@ pub(super) struct CrashFile {
 impl CrashFile {
     /// Opens or creates the file. Also returns the evidence and the progress in it, if this replica
     /// has written them.
-    pub(super) fn open<T: DeserializeOwned>(
-        path: &Path,
-        replica: ReplicaId,
-    ) -> io::Result<(Self, Option<(T, u64)>)> {
+    fn open(path: &Path, replica: ReplicaId) -> io::Result<(Self, Option<(Evidence, u64)>)> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).mode(0o600).open(path)?;
         let mut bytes = Vec::new();
@@ -56,14 +83,14 @@ impl CrashFile {
         })?;
         Ok((Self { file, replica, progress_tx }, found))
     }
+}
 
-    /// Starts to write the progress. Returns false if the disk is busy with earlier ones.
-    pub(super) fn write_progress(&self, step: u64) -> bool {
+impl EvidenceWriter for CrashFile {
+    fn write_progress(&self, step: u64) -> bool {
         self.progress_tx.try_send(step).is_ok()
     }
 
-    /// Writes the evidence. The kernel has it when this returns.
-    pub(super) fn write(&self, evidence: &impl Serialize) {
+    fn write(&self, evidence: &Evidence) {
         let line = encode(evidence, self.replica) + "\n";
         drop(self.file.write_all_at(line.as_bytes(), PROGRESS_BYTES as u64));
     }
@@ -81,4 +108,46 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], replica: ReplicaId) -> Option<T> {
     let (owner, value): (ReplicaId, T) = serde_json::from_str(json).ok()?;
     let is_whole = u32::from_str_radix(checksum, 16) == Ok(crc32c::crc32c(json.as_bytes()));
     (is_whole && owner == replica).then_some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    const REPLICA: ReplicaId = ReplicaId(1);
+
+    /// Returns the progress in the file, if that has evidence of this replica.
+    fn found(path: &Path, replica: ReplicaId) -> Option<u64> {
+        CrashFile::open(path, replica).unwrap().1.map(|(_, progress)| progress)
+    }
+
+    #[test]
+    fn progress_is_written_beside_the_evidence() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("record");
+        assert_eq!(found(&path, REPLICA), None);
+        let mut record = open(&path, REPLICA, "boot".into(), 0);
+        assert_eq!(found(&path, REPLICA), Some(0));
+        record.record_progress(9, Duration::ZERO);
+        concoord_test::until("it is written", || found(&path, REPLICA) == Some(9));
+    }
+
+    #[test]
+    fn damaged_record_and_that_of_another_replica_are_ignored() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("record");
+        open(&path, REPLICA, "boot".into(), 0);
+        assert_eq!((found(&path, REPLICA), found(&path, ReplicaId(2))), (Some(0), None));
+        let whole = fs::read(&path).unwrap();
+        for at in PROGRESS_BYTES..whole.len() - 1 {
+            let mut changed = whole.clone();
+            changed[at] ^= 1;
+            for bytes in [&changed[..], &whole[..at]] {
+                fs::write(&path, bytes).unwrap();
+                assert_eq!(found(&path, REPLICA), None, "byte {at}");
+            }
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Manages the worker: the process that hosts the objects of Python classes.
 //!
-//! The supervisor keeps a process running, and the [journal](crate::hosting::journal) contains the
+//! The supervisor keeps a process running, and the [journal](concoord_core::journal) contains the
 //! requests that a new one needs. All these processes run the same code;
 //! [`worker_switch`](crate::hosting::worker_switch) switches to other code.
 
@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_core::journal::{CheckpointProgress, CrashRecord};
 use concoord_core::replica::WorkerAction;
 use concoord_protocol::code::Code;
 use concoord_protocol::message::ExportPage;
@@ -25,7 +26,6 @@ pub(crate) use self::migrated_process::{MigratedProcess, export_saved_state};
 pub use self::process::LoadError;
 use self::process::Process;
 use self::supervisor::{Host, start_and_supervise, supervise};
-use crate::hosting::journal::{CheckpointProgress, CrashRecord};
 use crate::hosting::record_service::WorkerTables;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -107,9 +107,8 @@ impl Worker {
     /// Returns a page of objects for a migration. Without one, returns the block of all objects: the
     /// worker must then get no calls meanwhile.
     pub(crate) async fn export(&self, page: Option<ExportPage>) -> Result<Bytes, LoadError> {
-        let export = self.host.journal.borrow_mut().export(page);
-        self.host.changed.notify_one();
-        export.await.expect("one migration runs at a time").map_err(LoadError)
+        let exported = self.host.export(page).await.expect("one migration runs at a time");
+        exported.map_err(|reason| LoadError(reason.to_string()))
     }
 
     /// Returns the reads that this worker has not answered.

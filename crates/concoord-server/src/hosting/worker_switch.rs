@@ -14,13 +14,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use concoord_core::journal::CrashRecord;
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 
 use self::attempt::{Attempt, MigrationProgress, Successor};
-use crate::hosting::journal::CrashRecord;
 use crate::hosting::worker::Worker;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
 use concoord_core::format::durable::{Recovered, Snapshot};
+use concoord_core::journal::CrashRecord;
 use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
@@ -26,9 +27,8 @@ use tokio::time::MissedTickBehavior;
 use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::{before_action, maybe_abort};
-use crate::hosting::journal::CrashRecord;
-use crate::hosting::local_code;
 use crate::hosting::worker_switch::WorkerSwitch;
+use crate::hosting::{crash_file, local_code};
 use crate::net::clients::Clients;
 use crate::net::endpoint::Endpoint;
 use crate::net::peers::Peers;
@@ -107,7 +107,7 @@ pub async fn run(
         };
         match driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await {
             End::Stop(reason) => {
-                CrashRecord::close(&driver.crash_record).await;
+                crash_file::close(&driver.crash_record).await;
                 return reason.map_err(RunError::Stopped);
             }
             End::Restart(addresses, reason) => {
@@ -185,7 +185,7 @@ impl Disk {
     fn crash_record(&self, replica: &Replica) -> CrashRecord {
         let Some(storage) = &self.0 else { return CrashRecord::default() };
         let boot = concoord_os::own_identity().map(|process| process.boot).unwrap_or_default();
-        CrashRecord::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
+        crash_file::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
     }
 
     fn storage(&self) -> &Storage {
@@ -430,7 +430,7 @@ impl Driver {
         replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
         if !replica.code().interfaces.is_empty() {
-            self.crash_record.borrow_mut().record_progress(replica.last_run_step(), start);
+            self.crash_record.borrow_mut().record_progress(replica.last_run_step(), now);
         }
         replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
     }

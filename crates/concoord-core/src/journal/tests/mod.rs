@@ -4,14 +4,15 @@ mod blocks;
 mod restarts;
 mod stored;
 
+use bytes::BytesMut;
 use concoord_protocol::call::{CallId, SessionId};
-use concoord_protocol::message::{HostedStep, read_message, take_frame};
-use concoord_protocol::version::Version;
+use concoord_protocol::message::{FromWorker, HostedStep, SnapshotId, read_message, take_frame};
 use concoord_test::fake_worker;
 
-use super::requests::calls_of;
+use super::request_list::calls_of;
 use super::*;
 
+const NOW: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn apply(number: u64) -> WorkerAction {
@@ -35,7 +36,7 @@ fn done(number: u64) -> FromWorker {
 /// Returns the calls in the next frame: their numbers and methods.
 fn next_frame(journal: &mut Journal) -> Vec<(u64, String)> {
     let mut to = BytesMut::new();
-    assert_eq!(journal.send(Instant::now(), &mut to), NextMessage::Frame);
+    assert_eq!(journal.send(NOW, &mut to), NextMessage::Frame);
     let frame = take_frame(&mut to, 1 << 20).unwrap().unwrap();
     let request: ToWorker = read_message(&frame).unwrap();
     calls_of(&request).iter().map(|call| (call.number, call.step.label().1.to_owned())).collect()
@@ -44,27 +45,25 @@ fn next_frame(journal: &mut Journal) -> Vec<(u64, String)> {
 /// Sends everything that can be sent now. Returns the number of messages.
 fn send(journal: &mut Journal) -> usize {
     let mut to = BytesMut::new();
-    std::iter::from_fn(|| {
-        (journal.send(Instant::now(), &mut to) != NextMessage::Nothing).then_some(())
-    })
-    .count()
+    std::iter::from_fn(|| (journal.send(NOW, &mut to) != NextMessage::Nothing).then_some(()))
+        .count()
 }
 
 #[test]
 fn unexpected_answers_are_rejected() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(apply(1));
-    assert!(journal.receive(done(1), Instant::now()).is_err(), "it was not sent yet");
+    assert!(journal.receive(done(1), NOW).is_err(), "it was not sent yet");
     send(&mut journal);
-    assert!(journal.receive(done(2), Instant::now()).is_err());
-    assert!(journal.receive(FromWorker::Restored(Ok(())), Instant::now()).is_err());
-    assert!(journal.receive(done(1), Instant::now()).is_ok());
+    assert!(journal.receive(done(2), NOW).is_err());
+    assert!(journal.receive(FromWorker::Restored(Ok(())), NOW).is_err());
+    assert!(journal.receive(done(1), NOW).is_ok());
 }
 
 #[test]
 fn timeout_of_a_call_starts_when_the_worker_begins_with_it() {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    let start = Instant::now();
+    let start = NOW;
     assert_eq!(journal.time_left(start), None);
     let mut to = BytesMut::new();
     for number in 1..=2 {
@@ -91,9 +90,9 @@ fn skipped_calls_are_replaced_in_whole_batches_and_when_sent_alone() {
     assert!(matches!(journal.worker_ended(), Some(Event::CallCrashed(1))));
     assert!(journal.add(WorkerAction::Skip(1)).is_some());
     assert_eq!(next_frame(&mut journal), [step(1, HostedStep::Skipped.label().1)]);
-    assert!(journal.receive(done(1), Instant::now()).unwrap().is_none(), "it has its result");
+    assert!(journal.receive(done(1), NOW).unwrap().is_none(), "it has its result");
     assert_eq!(next_frame(&mut journal), [step(2, "add")]);
-    journal.receive(done(2), Instant::now()).unwrap();
+    journal.receive(done(2), NOW).unwrap();
     assert_eq!(send(&mut journal), 0);
     journal.worker_ended();
     assert_eq!(next_frame(&mut journal), [step(1, HostedStep::Skipped.label().1), step(2, "add")]);
@@ -110,15 +109,15 @@ fn woken_call_is_answered_once_when_worker_crashes() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(apply(1));
     send(&mut journal);
-    let event = journal.receive(part(vec![woken(1)]), Instant::now()).unwrap();
+    let event = journal.receive(part(vec![woken(1)]), NOW).unwrap();
     assert!(event.is_none(), "the call that woke it has no result yet");
     journal.worker_ended();
     assert_eq!(send(&mut journal), 1);
     for sequence in 1..=2 {
-        let event = journal.receive(part(vec![woken(sequence)]), Instant::now()).unwrap();
+        let event = journal.receive(part(vec![woken(sequence)]), NOW).unwrap();
         assert!(event.is_none());
     }
-    let event = journal.receive(part(vec![woken(3), ended.clone()]), Instant::now()).unwrap();
+    let event = journal.receive(part(vec![woken(3), ended.clone()]), NOW).unwrap();
     let all = vec![woken(1), woken(2), woken(3), ended];
     assert!(matches!(event, Some(Event::Done(done, None)) if done == all));
 }
@@ -129,15 +128,15 @@ fn unanswered_read_is_repeated_after_another_state_was_restored() {
     let read = fake_worker::call(2, "total");
     journal.add(apply(1));
     send(&mut journal);
-    journal.receive(done(1), Instant::now()).unwrap();
+    journal.receive(done(1), NOW).unwrap();
     journal.worker_ended();
     journal.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls: vec![read] });
     journal.add(WorkerAction::Restore(Bytes::from_static(b"state")));
     let mut to = BytesMut::new();
-    assert!(matches!(journal.send(Instant::now(), &mut to), NextMessage::RestoreState(_)));
+    assert!(matches!(journal.send(NOW, &mut to), NextMessage::RestoreState(_)));
     assert_eq!(next_frame(&mut journal), [(2, "total".to_owned())]);
-    journal.receive(FromWorker::Restored(Ok(())), Instant::now()).unwrap();
-    let event = journal.receive(done(2), Instant::now()).unwrap();
+    journal.receive(FromWorker::Restored(Ok(())), NOW).unwrap();
+    let event = journal.receive(done(2), NOW).unwrap();
     assert!(matches!(event, Some(Event::Done(done, _)) if done.len() == 1));
     assert_eq!(send(&mut journal), 0);
 }
@@ -155,8 +154,8 @@ fn read_is_not_blamed_for_a_call_before_the_restored_state() {
     assert!(journal.worker_ended().is_none());
     // The next one crashes at the read. This may have another cause.
     let mut to = BytesMut::new();
-    assert!(matches!(journal.send(Instant::now(), &mut to), NextMessage::RestoreState(_)));
-    journal.receive(FromWorker::Restored(Ok(())), Instant::now()).unwrap();
+    assert!(matches!(journal.send(NOW, &mut to), NextMessage::RestoreState(_)));
+    journal.receive(FromWorker::Restored(Ok(())), NOW).unwrap();
     assert_eq!(next_frame(&mut journal), [(2, "total".to_owned())]);
     assert!(journal.worker_ended().is_none());
 }
@@ -177,7 +176,7 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
     }
     assert_eq!(send(&mut journal), 4);
     // Half of the first entry is answered. The worker crashes later, without further answers.
-    journal.receive(done(1), Instant::now()).unwrap();
+    journal.receive(done(1), NOW).unwrap();
     assert!(journal.worker_ended().is_none());
     // The next one crashes early, for another reason. The suspects remain.
     assert_eq!(next_frame(&mut journal).len(), 1);
@@ -186,7 +185,7 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
         for number in 1..=5 {
             assert_eq!(next_frame(&mut journal), [(number, "add".to_owned())]);
             assert_eq!(send(&mut journal), 0, "one call at a time");
-            journal.receive(done(number), Instant::now()).unwrap();
+            journal.receive(done(number), NOW).unwrap();
         }
         assert_eq!(next_frame(&mut journal), [(6, "add".to_owned())]);
         match (run, journal.worker_ended()) {
@@ -197,7 +196,7 @@ fn call_that_crashes_workers_is_found_among_all_unanswered_ones() {
     journal.add(WorkerAction::Skip(6));
     for number in 1..=8 {
         assert_eq!(next_frame(&mut journal)[0].0, number);
-        journal.receive(done(number), Instant::now()).unwrap();
+        journal.receive(done(number), NOW).unwrap();
     }
     // All suspects have run. Later calls are sent in batches again.
     for number in [9, 11] {
@@ -225,7 +224,7 @@ fn each_call_of_an_entry_has_the_whole_timeout() {
         version: Version::V2,
         calls,
     });
-    let start = Instant::now();
+    let start = NOW;
     journal.send(start, &mut BytesMut::new());
     journal.receive(done(1), start + MINUTE / 2).unwrap();
     assert_eq!(journal.time_left(start + MINUTE / 2), Some(MINUTE));

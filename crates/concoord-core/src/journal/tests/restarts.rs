@@ -1,22 +1,33 @@
 //! Calls that kill the replica together with its worker.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use concoord_protocol::message::{HostedCall, MethodCall};
-use concoord_protocol::view::ReplicaId;
 use concoord_test::Random;
-use tempfile::TempDir;
 
 use super::*;
 
 /// Each entry has this number of steps.
 const ENTRY_STEPS: u64 = 3;
 
+/// The last evidence and progress that were written.
+#[derive(Clone, Default)]
+struct File(Rc<RefCell<(Option<Evidence>, u64)>>);
+
+impl EvidenceWriter for File {
+    fn write(&self, evidence: &Evidence) {
+        self.0.borrow_mut().0 = Some(evidence.clone());
+    }
+
+    fn write_progress(&self, step: u64) -> bool {
+        self.0.borrow_mut().1 = step;
+        true
+    }
+}
+
 /// The data folder of a replica, whose log has the steps from 1 to `steps`.
 struct Folder {
-    path: TempDir,
-    replica: ReplicaId,
+    file: File,
     boot: u64,
     steps: u64,
     /// The steps that an entry skips, of which the replica knows that it is committed.
@@ -43,22 +54,19 @@ struct Process {
 impl Folder {
     /// The first process has created the record before these steps, and was killed.
     fn new(steps: u64) -> Self {
-        let path = tempfile::tempdir().unwrap();
-        let (replica, skipped) = (ReplicaId(1), BTreeSet::new());
-        let mut this = Self { path, replica, boot: 0, steps: 0, skipped, starts: 0 };
+        let (file, skipped) = (File::default(), BTreeSet::new());
+        let mut this = Self { file, boot: 0, steps: 0, skipped, starts: 0 };
         this.start();
         Self { steps, ..this }
-    }
-
-    fn file(&self) -> std::path::PathBuf {
-        self.path.path().join("record")
     }
 
     /// Starts a process, which replays the log.
     fn start(&mut self) -> Process {
         self.starts += 1;
         let entries = self.steps.div_ceil(ENTRY_STEPS);
-        let record = CrashRecord::open(&self.file(), self.replica, self.boot.to_string(), entries);
+        let (evidence, progress) = self.file.0.borrow().clone();
+        let (file, found) = (Box::new(self.file.clone()), evidence.map(|it| (it, progress)));
+        let record = CrashRecord::open(file, found, self.boot.to_string(), entries);
         let mut journal = Journal::new(MINUTE, MINUTE);
         journal.set_crash_record(Rc::new(RefCell::new(record)));
         let mut process = Process { journal, offset: 1000 * self.starts, frames: 0 };
@@ -105,7 +113,7 @@ impl Process {
     fn run(&mut self, mut kills: impl FnMut(u64) -> bool) -> End {
         loop {
             let mut to = BytesMut::new();
-            if self.journal.send(Instant::now(), &mut to) == NextMessage::Nothing {
+            if self.journal.send(NOW, &mut to) == NextMessage::Nothing {
                 return match self.journal.report_suspect() {
                     Some(Event::CallCrashed(number)) => End::Reported(number - self.offset),
                     Some(Event::Done(done, _)) => End::Reported(done[0].number() - self.offset),
@@ -118,7 +126,7 @@ impl Process {
                 if call.step != HostedStep::Skipped && kills(call.number - self.offset) {
                     return End::Killed(call.number - self.offset);
                 }
-                self.journal.receive(done(call.number), Instant::now()).unwrap();
+                self.journal.receive(done(call.number), NOW).unwrap();
             }
         }
     }
@@ -179,9 +187,7 @@ fn read_that_kills_the_replica_is_refused_when_its_client_repeats_it() {
 fn finished_step_is_never_blamed_and_is_replayed_in_batches() {
     let mut folder = Folder::new(9);
     let process = folder.start();
-    let before = fs::read(folder.file()).unwrap();
-    process.journal.record.borrow_mut().record_progress(9, Instant::now());
-    concoord_test::until("it is written", || fs::read(folder.file()).unwrap() != before);
+    process.journal.record.borrow_mut().record_progress(9, NOW);
     for _ in 0..5 {
         assert_eq!(folder.start().run(|step| step == 9), End::Killed(9));
     }
@@ -194,10 +200,10 @@ fn new_calls_run_in_batches_and_write_nothing() {
     let mut folder = Folder::new(3);
     let mut process = folder.start();
     assert_eq!((process.run(|_| false), process.frames), (End::Idle, 3));
-    fs::write(folder.file(), "").unwrap();
+    folder.file.0.take();
     process.apply(2, &[4, 5, 6]);
     assert_eq!((process.run(|_| false), process.frames), (End::Idle, 4));
-    assert_eq!(fs::read(folder.file()).unwrap(), b"");
+    assert!(matches!(folder.file.0.take(), (None, 0)));
 }
 
 #[test]
@@ -213,7 +219,7 @@ fn stops_blame_no_call() {
 #[test]
 fn stop_records_the_latest_progress() {
     let mut folder = Folder::new(9);
-    let (process, now) = (folder.start(), Instant::now());
+    let (process, now) = (folder.start(), NOW);
     for step in [1, 9] {
         process.journal.record.borrow_mut().record_progress(step, now);
     }
@@ -259,29 +265,8 @@ fn step_that_may_have_finished_needs_more_strikes() {
     assert_eq!(kills(&mut Folder::new(9), 5, 1), 5, "the pod moves each time");
 
     let mut folder = Folder::new(9);
-    fs::remove_file(folder.file()).unwrap();
+    folder.file.0.take();
     assert_eq!(kills(&mut folder, 5, 0), 1 + 5, "without a record");
-}
-
-#[test]
-fn damaged_record_and_that_of_another_replica_are_ignored() {
-    let mut folder = Folder::new(9);
-    for _ in 0..2 {
-        folder.start().run(|step| step == 5);
-    }
-    let whole = fs::read(folder.file()).unwrap();
-    let line = whole[64..].iter().position(|byte| *byte == b'\n').unwrap();
-    for at in 64..64 + line {
-        let mut changed = whole.clone();
-        changed[at] ^= 1;
-        for bytes in [&changed[..], &whole[..at]] {
-            fs::write(folder.file(), bytes).unwrap();
-            assert_eq!(folder.start().run(|_| false), End::Idle, "byte {at}");
-        }
-    }
-    fs::write(folder.file(), whole).unwrap();
-    folder.replica = ReplicaId(2);
-    assert_eq!(folder.start().run(|_| false), End::Idle);
 }
 
 /// Other crashes hit any step, but no unfinished one twice.

@@ -1,15 +1,17 @@
 //! The journal with checkpoints, which go to the store.
 
+use concoord_protocol::message::ExportPage;
 use concoord_store::{NamedChanges, Tables};
 
-use super::super::requests::JOURNAL_CALLS_MAX;
+use super::super::request_list::JOURNAL_CALLS_MAX;
 use super::*;
+use crate::replica::SavedChanges;
 
 /// Returns everything that can be sent now.
 fn sent(journal: &mut Journal) -> Vec<String> {
     let next = || {
         let mut to = BytesMut::new();
-        let request = match journal.send(Instant::now(), &mut to) {
+        let request = match journal.send(NOW, &mut to) {
             NextMessage::Nothing => return None,
             NextMessage::Frame => read_message(&take_frame(&mut to, 1 << 20).unwrap()?).unwrap(),
             NextMessage::SaveState(request, _) => request,
@@ -22,7 +24,7 @@ fn sent(journal: &mut Journal) -> Vec<String> {
 }
 
 fn answer(journal: &mut Journal, answer: FromWorker) -> Option<Event> {
-    journal.receive(answer, Instant::now()).unwrap()
+    journal.receive(answer, NOW).unwrap()
 }
 
 /// Ends the checkpoint with that number. Returns what the core is told.
@@ -76,7 +78,7 @@ fn new_worker_waits_until_the_last_checkpoint_is_stored_and_repeats_only_later_s
     assert_eq!(send(&mut journal), 0);
     journal.add(WorkerAction::Stored(2));
     assert_eq!(send(&mut journal), 0, "the store has only the checkpoint before");
-    assert_eq!(journal.time_left(Instant::now() + MINUTE), None, "the wait has no timeout");
+    assert_eq!(journal.time_left(NOW + MINUTE), None, "the wait has no timeout");
     journal.add(WorkerAction::Stored(4));
     assert_eq!(sent(&mut journal), ["Open", "Stored(4)", "call 5"]);
     assert!(answer(&mut journal, FromWorker::Restored(Ok(()))).is_none());
@@ -176,7 +178,7 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
     for crashes in [false, true] {
         let mut journal = Journal::new(MINUTE, MINUTE);
         let page = ExportPage { class: "class".into(), names: Vec::new(), renamed: [].into() };
-        let mut exported = journal.export(Some(page));
+        journal.export(Some(page));
         journal.add(WorkerAction::SaveChanges(1));
         let export = sent(&mut journal).remove(0);
         end(&mut journal, 1, complete(&[]));
@@ -188,8 +190,8 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
         assert_eq!(send(&mut journal), 0);
         let state = SavedState { bytes: "page".into(), has_sets: false };
         assert!(journal.receive_state(SnapshotId::Export(1), Ok(state)).is_none());
-        assert_eq!(exported.try_recv().unwrap().unwrap(), "page");
-        assert_eq!(journal.requests, Requests::default());
+        assert_eq!(journal.take_exported().unwrap().unwrap(), "page");
+        assert_eq!(journal.requests, RequestList::default());
     }
 }
 

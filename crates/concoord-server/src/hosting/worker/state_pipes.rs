@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
+use concoord_core::journal::SavedState;
 use concoord_protocol::message::{SnapshotId, Written};
 use concoord_store::NamedChanges;
 use rustix::cmsg_space;
@@ -23,7 +24,6 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::hosting::journal::SavedState;
 use crate::task::Task;
 
 /// Size of a pipe, if the system allows it. With a large pipe, the two ends alternate less often.

@@ -1,25 +1,28 @@
 //! Sends a worker its requests, kills it if it takes too long, and replaces it if it has ended.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use concoord_core::journal::{Journal, NextMessage};
 use concoord_core::replica::{Event, SavedChanges};
 use concoord_protocol::code::Code;
-use concoord_protocol::message::{FromWorker, SnapshotId, ToWorker, Written, write_frame};
+use concoord_protocol::error::ExternalError;
+use concoord_protocol::message::{
+    ExportPage, FromWorker, SnapshotId, ToWorker, Written, write_frame,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::process::{Process, describe, next, with_output};
 use super::state_pipes::{self, StatePipes, decode_changes};
 use crate::fail_point::{before_worker_event, maybe_abort};
-use crate::hosting::journal::{Journal, NextMessage};
 use crate::hosting::record_service::WorkerTables;
 use crate::net::connection::Reader;
 use crate::node::config::WorkerSpec;
@@ -46,7 +49,13 @@ pub(super) struct Host {
     /// Notified when the journal has changed.
     pub(super) changed: Notify,
     inbox: Inbox,
+    /// The origin of the journal's time.
+    started: Instant,
+    /// Delivers the result of the last export.
+    export_tx: Cell<Option<oneshot::Sender<Exported>>>,
 }
+
+type Exported = Result<Bytes, ExternalError>;
 
 pub(super) async fn start_and_supervise(host: Rc<Host>) {
     match Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await {
@@ -70,6 +79,7 @@ pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
         let event = host.journal.borrow_mut().worker_ended();
         tracing::warn!("the worker of {} is replaced: {reason}", host.code.classes().join(" and "));
         host.deliver(event);
+        host.deliver_export();
         if started.elapsed() > RESTART_PAUSE_MAX {
             pause = RESTART_PAUSE;
         }
@@ -94,7 +104,28 @@ impl Host {
             journal,
             changed: Notify::new(),
             inbox,
+            started: Instant::now(),
+            export_tx: Cell::new(None),
         })
+    }
+
+    /// See [`Journal::export`].
+    pub(super) fn export(&self, page: Option<ExportPage>) -> oneshot::Receiver<Exported> {
+        let (export_tx, export_rx) = oneshot::channel();
+        self.export_tx.set(Some(export_tx));
+        self.journal.borrow_mut().export(page);
+        self.changed.notify_one();
+        export_rx
+    }
+
+    /// Passes on the last export, if that has ended.
+    fn deliver_export(&self) {
+        if let Some(exported) = self.journal.borrow_mut().take_exported()
+            && let Some(export_tx) = self.export_tx.take()
+        {
+            // The upgrade may have been aborted.
+            drop(export_tx.send(exported));
+        }
     }
 
     pub(super) fn deliver(&self, event: Option<Event>) {
@@ -126,7 +157,7 @@ impl Host {
             if self.journal.borrow().has_failed() {
                 return "it could not restore the state".into();
             }
-            let next = self.journal.borrow_mut().send(Instant::now(), &mut out);
+            let next = self.journal.borrow_mut().send(self.started.elapsed(), &mut out);
             // Collect frames, so that one system call writes many of them.
             if next == NextMessage::Frame && out.len() < WRITE_BYTES {
                 continue;
@@ -171,7 +202,7 @@ impl Host {
                 Ok(answer) => answer,
                 Err(error) => return error.to_string(),
             };
-            let received = self.journal.borrow_mut().receive(answer, Instant::now());
+            let received = self.journal.borrow_mut().receive(answer, self.started.elapsed());
             match received {
                 Ok(event) => self.deliver(event),
                 Err(error) => return error.to_string(),
@@ -192,9 +223,10 @@ impl Host {
         let Some(reader) = states.take(id) else { return };
         let host = Rc::clone(self);
         states.add_task(Task::spawn(async move {
-            let state = reader.finish(written).await;
+            let state = reader.finish(written).await.map_err(Into::into);
             let event = host.journal.borrow_mut().receive_state(id, state);
             host.deliver(event);
+            host.deliver_export();
             host.free_outdated();
             host.changed.notify_one();
         }));
@@ -254,10 +286,10 @@ impl Host {
         let shortest = apply_timeout.min(load_timeout);
         let now = Instant::now();
         if let Some(read) = self.tables.last_read(now) {
-            self.journal.borrow_mut().restart_timeout(read);
+            self.journal.borrow_mut().restart_timeout(read - self.started);
         }
         let journal = self.journal.borrow();
-        let left = journal.time_left(now).unwrap_or(shortest);
+        let left = journal.time_left(now - self.started).unwrap_or(shortest);
         if left.is_zero() {
             return Err("it did not answer a request in time".into());
         }

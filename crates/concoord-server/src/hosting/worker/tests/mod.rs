@@ -251,7 +251,6 @@ fn new_worker_starts_from_the_snapshot() {
         assert_eq!(state[0], 2);
         hosted.apply(&["add", "die_once"]);
         assert_eq!(hosted.done(2).await, [(3, Ok(3)), (4, Ok(103))]);
-        assert!(hosted.worker.host.journal.borrow().saved_state_is(&state));
     });
 }
 
