@@ -9,6 +9,7 @@ import inspect
 import logging
 import os
 import secrets
+import threading
 import time
 import zoneinfo
 from concurrent.futures import Future, wait
@@ -24,6 +25,7 @@ from concoord.exception import (
     ClosedError,
     ConcoordError,
     LockLost,
+    QuotaError,
     SessionExpiredError,
     UnreachableError,
 )
@@ -40,7 +42,7 @@ if TYPE_CHECKING:
 __all__ = ["Run", "Schedule"]
 
 _RECONNECT_SECONDS = 1
-"""How long `run_forever` waits after it has lost contact with the cluster."""
+"""How long `run_forever` waits after it has lost contact with the cluster, or was refused."""
 
 _CLOSE_SECONDS = 5
 """How long closing waits until the cluster has taken back the runs of a borrowed session."""
@@ -134,8 +136,8 @@ class Schedule(Proxy):
 
         If `job` raises an exception, the due time is assigned again after `retry_delay` seconds.
         After `max_failures` exceptions, the schedule continues with the next due time instead. An
-        attempt whose process dies does not count. Exceptions, and the loss of contact with the
-        cluster, are logged to `concoord.schedule`.
+        attempt whose process dies does not count. Exceptions, refusals by a quota, and the loss of
+        contact with the cluster are logged to `concoord.schedule`.
         """
         if inspect.iscoroutinefunction(job):
             raise TypeError(_NOT_AWAITED)
@@ -151,7 +153,7 @@ class Schedule(Proxy):
                 return
             except LockLost as error:
                 _log.warning("%s", error)
-            except (*_NO_REPLY, SessionExpiredError) as error:
+            except (*_NO_REPLY, SessionExpiredError, QuotaError) as error:
                 _log.warning("%r will try again: %s", self, error)
                 time.sleep(_RECONNECT_SECONDS)
 
@@ -268,7 +270,7 @@ def _attempt(job: Callable[[Run], object], run: Run, retry_delay: float | None) 
 
 
 def _send_in_background(client: Client, method: str, *args: Any) -> Future[Any]:
-    """Repeat a call until the cluster answers it. The caller does not wait, so Ctrl-C works.
+    """Repeat a call until the cluster runs it. The caller does not wait, so Ctrl-C works.
 
     Without the repetition, a session that survives an outage would hold its run for ever. Return
     the future of the first attempt.
@@ -277,6 +279,12 @@ def _send_in_background(client: Client, method: str, *args: Any) -> Future[Any]:
     def repeat(future: Future[Any]) -> None:
         if isinstance(future.exception(), _NO_REPLY):
             _send_in_background(client, method, *args)
+        elif isinstance(future.exception(), QuotaError):
+            later = threading.Timer(
+                _RECONNECT_SECONDS, _send_in_background, (client, method, *args)
+            )
+            later.daemon = True
+            later.start()
 
     try:
         (future,) = hub().start(client, [Call(method, args, {})])
