@@ -21,8 +21,8 @@ use bytes::{Bytes, BytesMut};
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{
-    ExportPage, FromWorker, HostedCall, HostedStep, SnapshotId, StepProgress, ToWorker,
-    read_message, take_frame, write_frame,
+    ExportPage, FromWorker, HostedCall, SnapshotId, StepProgress, ToWorker, read_message,
+    take_frame, write_frame,
 };
 use concoord_protocol::version::Version;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
@@ -177,8 +177,7 @@ impl<'py> Service<'py> {
             }
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.begin(version, &calls)?;
-                let skips_first =
-                    calls.first().is_some_and(|call| call.step == HostedStep::Skipped);
+                let skips_first = calls.first().is_some_and(|call| call.step.is_skipped());
                 let begin = intern!(self.host.object.py(), "begin");
                 self.host.object.call_method1(begin, (index, time_ms, clock_ms, skips_first))?;
                 return self.apply_all(&calls);

@@ -103,6 +103,8 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "__concoordcancel__": varint(5) + call,
         "__concoordwake__": varint(6),
         "__concoordskipped__": varint(7),
+        "skipped wake": varint(11) + b"\0",
+        "skipped end of session": varint(11) + b"\1" + varint(info.session),
     }
     kind = varint({"__concoordcreate__": 1, "delete object": 8}.get(method, 0))
     rest = varint(info.thread) + name + text(method) + text(arguments(*given))

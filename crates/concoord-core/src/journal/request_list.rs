@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
 use concoord_protocol::limits::LOG_BYTES_MAX;
-use concoord_protocol::message::{HostedCall, HostedStep, SnapshotId, ToWorker, write_frame};
+use concoord_protocol::message::{HostedCall, SnapshotId, ToWorker, write_frame};
 
 use crate::replica::WorkerAction;
 
@@ -70,7 +70,7 @@ impl RequestList {
     /// Writes the remaining calls of the next request, or only the first of them if it must run
     /// `alone`. Returns the numbers of the first and the last one that was written.
     ///
-    /// Replaces each skipped call by [`HostedStep::Skipped`]. The worker still needs the entry, since its timers
+    /// Replaces each skipped call by its stand-in. The worker still needs the entry, since its timers
     /// must fire.
     pub(super) fn write_calls(&mut self, alone: bool, to: &mut BytesMut) -> (u64, u64) {
         let request = self.all.get(self.sent).expect("the caller has checked it");
@@ -98,7 +98,7 @@ impl RequestList {
 
     fn unless_skipped(&self, call: &HostedCall) -> HostedCall {
         if self.skipped.contains(&call.number) {
-            HostedCall { number: call.number, step: HostedStep::Skipped }
+            HostedCall { number: call.number, step: call.step.skipped() }
         } else {
             call.clone()
         }

@@ -164,7 +164,7 @@ pub enum HostedStep {
     EndSession(SessionId),
     /// Cancel this call, which may be parked.
     Cancel(CallId),
-    /// Only fire the timers that are due.
+    /// Fire the timers that are due, and continue the work that ended sessions have left.
     Wake,
     /// Stands for a step that all replicas skip, since it crashed their workers.
     Skipped,
@@ -175,6 +175,9 @@ pub enum HostedStep {
     /// As [`HostedStep::Call`] or [`HostedStep::Create`], by the method of the call. A call that
     /// would create its object does not run, and gets this outcome.
     WithoutCreation(MethodCall, Box<Outcome>),
+    /// As [`HostedStep::Skipped`], for [`HostedStep::EndSession`] with its session, or for
+    /// [`HostedStep::Wake`]. The worker must still end the session, and find the hook that crashes it.
+    SkippedSweep(Option<SessionId>),
 }
 
 /// The result of an operation, as far as the replica knows it.
@@ -255,8 +258,24 @@ impl HostedStep {
             | Self::EndSession(_)
             | Self::Cancel(_)
             | Self::Wake
-            | Self::Skipped => None,
+            | Self::Skipped
+            | Self::SkippedSweep(_) => None,
         }
+    }
+
+    /// Returns the step that stands for this one if it is skipped.
+    #[must_use]
+    pub fn skipped(&self) -> Self {
+        if let Self::EndSession(session) = self {
+            return Self::SkippedSweep(Some(*session));
+        }
+        if *self == Self::Wake { Self::SkippedSweep(None) } else { Self::Skipped }
+    }
+
+    /// Whether this stands for a skipped step.
+    #[must_use]
+    pub const fn is_skipped(&self) -> bool {
+        matches!(self, Self::Skipped | Self::SkippedSweep(_))
     }
 
     /// Returns an id and a name for the step. They seed its random numbers, and version 1 stores
@@ -274,7 +293,7 @@ impl HostedStep {
             Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
             Self::Cancel(call) => (*call, "__concoordcancel__"),
             Self::Wake => (none, "__concoordwake__"),
-            Self::Skipped => (none, "__concoordskipped__"),
+            Self::Skipped | Self::SkippedSweep(_) => (none, "__concoordskipped__"),
         }
     }
 }

@@ -109,6 +109,9 @@ impl<'py> Host<'py> {
             HostedStep::Cancel(call) => self.cancel(number, *call, to),
             HostedStep::Wake => host.call_method0("wake").map(drop),
             HostedStep::Skipped => Ok(()),
+            HostedStep::SkippedSweep(session) => {
+                host.call_method1("skip_sweep", (session.map(|id| id.0),)).map(drop)
+            }
         };
         if let Err(error) = done {
             // A hook that fails must not affect other objects. Use `display` and not `print`, which

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._host import pickling
 from concoord._host.object_waits import ObjectWaits
+from concoord._host.strikes import Strikes
 
 if TYPE_CHECKING:
     from concoord._host.classes import HostedClass
@@ -128,12 +129,16 @@ class Header:
     """The number of objects."""
     ending: list[int] = dataclasses.field(default_factory=list)
     """Sessions that have ended, and still have keys in the index."""
+    muted: int | None = None
+    """The first of them, if its calls of `call_when_lost` are dropped since they crash workers."""
     ended: int = 0
     """How many sessions have ended while the class had `__concoord_lost__`."""
     pending: list[int] = dataclasses.field(default_factory=list)
     """The last of these sessions, as far as some object has yet to be called for them."""
     sweep: tuple[int, bytes] | None = None
     """The walk over all objects: for how many pending sessions it is, and its next key."""
+    strikes: Strikes = dataclasses.field(default_factory=Strikes)
+    """Those of all classes, in the header of the first one."""
 
     def dump(self) -> bytes | None:
         """Return the record, or `None` if a new header needs none."""
@@ -142,4 +147,7 @@ class Header:
     @classmethod
     def load(cls, record: tuple[int, bytes] | None) -> Header:
         """Return the header in a record."""
-        return cls() if record is None else cls(*pickle.loads(record[1]))  # noqa: S301
+        if record is None:
+            return cls()
+        *fields, strikes = pickle.loads(record[1])  # noqa: S301 - from a replica
+        return dataclasses.replace(cls(*fields), strikes=Strikes(*strikes))

@@ -1,8 +1,10 @@
 """Runs steps on the objects of a worker that has a store. A step costs the objects that it touches.
 
-Two kinds of work may concern any number of objects: timers that are due at once, and the end of a
-session. An entry does only a part of it. An object that a client calls meanwhile does
-its own share first, so no call that may change it can tell.
+Two kinds of work may concern any number of objects: timers that are due at once, and the *sweep*
+after the end of a session. An entry does only part of it. Before a call changes an object, that
+object's share is done. A read-only call may still see the earlier state.
+
+Either work may crash workers. `_host/strikes.py` finds out which part to drop.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from concoord._host.object_waits import OWN
 from concoord._host.objects import Objects
 from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header, Loaded
 from concoord._host.state import fork, open_pipe
+from concoord._host.strikes import Strikes
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -58,7 +61,10 @@ class StoreHost(Host):
         """The changed objects that the end of a session may concern."""
         self._current: tuple[Key, Loaded] | None = None
         self._ended: list[tuple[int, int, Any]] = []
-        self._index = self._entry = self._clock = self._skips = 0
+        self._index = self._entry = self._clock = 0
+        # Any header will do, as long as all replicas use the same one.
+        self._strikes = self._objects.header(min(classes)).strikes if classes else Strikes()
+        self._defers_sweep = False
         self._has_overdue_timers = False
         self._is_ending = self._has_ending()
         self._nobody = _waits.Waits()
@@ -86,17 +92,19 @@ class StoreHost(Host):
         if index == self._index:
             return
         self._index, self._entry = index, self._entry + 1
-        self._has_overdue_timers = False
+        self._has_overdue_timers, due = False, self._overdue()
+        self._defers_sweep = due is not None and self._strikes.timers > 0
         if skips_first:
-            self._suspect()
+            if due is not None and self._strikes.blame_timer():
+                self._drop_timer(due)
             return
-        self._skips = 0
+        self._strikes.timers = 0
         for _ in range(TIMERS_MAX):
-            first = self._first_due()
-            if first is None or first[0] > self._clock:
+            if due is None:
                 return
-            if not self._fire_next(first[1]):
+            if not self._fire_next(due):
                 break
+            due = self._overdue()
         self._has_overdue_timers = True
 
     def begin_read(self, time_ms: int, /) -> None:
@@ -141,44 +149,74 @@ class StoreHost(Host):
 
     def end_session(self, session: int) -> None:
         """Drop the parked calls of a session that ended, release its locks, and call the hooks."""
+        # The work that other sessions have left may crash workers. This step must not fail, too.
+        is_safe = not self._strikes.sweep
         for class_name in self._classes:
-            if not self._end_session_in(class_name, session):
-                self._objects.header(class_name).ending.append(session)
-                self._is_ending = True
+            header = self._objects.header(class_name)
+            if (header.ending and not is_safe) or not self._end_session_in(class_name, session):
+                self._end_later(class_name, session)
+        self._add_pending(session)
+        for class_name in self._hooked if is_safe else ():
+            self._sweep(class_name)
+
+    def wake(self) -> None:
+        """Do the next part of the work that ended sessions have left, in one class."""
+        class_name = None if self._defers_sweep else self._next_swept()
+        if class_name is None:
+            return
+        header = self._objects.header(class_name)
+        if not header.ending:
+            self._sweep(class_name)
+        elif self._end_session_in(class_name, header.ending[0]):
+            del header.ending[0]
+            header.muted, self._is_ending = None, self._has_ending()
+        self._strikes.sweep = 0
+
+    def skip_sweep(self, session: int | None) -> None:
+        """Take the place of `end_session` or `wake`, at which workers have crashed."""
+        if session is not None:
+            for class_name in self._classes:
+                self._end_later(class_name, session)
+            self._add_pending(session)
+            return
+        class_name = None if self._defers_sweep else self._next_swept()
+        if class_name is not None and self._strikes.blame_sweep():
+            self._drop_sweep(class_name)
+
+    def _end_later(self, class_name: str, session: int) -> None:
+        self._objects.header(class_name).ending.append(session)
+        self._is_ending = True
+
+    def _add_pending(self, session: int) -> None:
         for class_name in self._hooked:
             # A replaced hook still finishes what was pending at an upgrade.
             if not self._classes[class_name].lost_hook_replacement:
                 header = self._objects.header(class_name)
                 header.ended += 1
                 header.pending.append(session)
-        self._sweep()
 
-    def wake(self) -> None:
-        """Do the next part of the work that ended sessions have left."""
-        if self._is_ending:
-            for class_name in self._classes:
-                ending = self._objects.header(class_name).ending
-                if ending and self._end_session_in(class_name, ending[0]):
-                    del ending[0]
-            self._is_ending = self._has_ending()
-        self._sweep()
+    def _next_swept(self) -> str | None:
+        """Return the class in which `wake` continues. Locks come before hooks."""
+        header = self._objects.header
+        ending = (name for name in sorted(self._classes) if self._is_ending and header(name).ending)
+        pending = (name for name in self._hooked if header(name).pending)
+        return next(itertools.chain(ending, pending), None)
 
-    def _sweep(self) -> None:
-        """Call `__concoord_lost__` of the next objects."""
-        for class_name in self._hooked:
-            header = self._objects.header(class_name)
-            if not header.pending:
-                continue
-            sessions, start = header.sweep or (len(header.pending), b"")
-            names = self._objects.names(class_name, start, SWEPT_MAX)
-            self._objects.fetch((class_name, name) for name in names)
-            for name in names:
-                self._end_pending_sessions((class_name, name))
-                self._call_lost_hook((class_name, name))
-            if len(names) == SWEPT_MAX:
-                header.sweep = sessions, OBJECT + names[-1].encode() + b"\0"
-            else:
-                header.sweep, header.pending = None, header.pending[sessions:]
+    def _sweep(self, class_name: str) -> None:
+        """Call `__concoord_lost__` of the next objects of a class."""
+        header = self._objects.header(class_name)
+        if not header.pending:
+            return
+        sessions, start = header.sweep or (len(header.pending), b"")
+        names = self._objects.names(class_name, start, SWEPT_MAX)
+        self._objects.fetch((class_name, name) for name in names)
+        for name in names:
+            self._end_pending_sessions((class_name, name))
+            self._call_lost_hook((class_name, name))
+        if len(names) == SWEPT_MAX:
+            header.sweep = sessions, OBJECT + names[-1].encode() + b"\0"
+        else:
+            header.sweep, header.pending = None, header.pending[sessions:]
 
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""
@@ -227,7 +265,7 @@ class StoreHost(Host):
         """Create a checkpoint, as `Objects.save` does."""
         self._leave()
         # A replica that starts from this checkpoint does not know what came before it.
-        self._index = self._skips = 0
+        self._index = 0
         process = self._objects.save(number, to, status)
         self._due = None
         self._with_sessions.intersection_update(self._objects.changed)
@@ -293,7 +331,7 @@ class StoreHost(Host):
                 _waits.set_current(self._nobody)
             self._objects.overwrite(key, new)
         header, old = self._objects.header(class_name), Header.load(old_header)
-        header.ended, header.ending = old.ended, old.ending
+        header.ended, header.ending, header.muted = old.ended, old.ending, old.muted
         if hosted.has_lost_hook:
             header.pending, header.sweep = old.pending, old.sweep
 
@@ -366,7 +404,8 @@ class StoreHost(Host):
         self._enter(key)
         waits = found.waits
         waits.end_session(session)
-        for call in waits.lost_calls(session):
+        is_muted = session == self._objects.header(key[0]).muted
+        for call in [] if is_muted else waits.lost_calls(session):
             # An earlier call may have cancelled this one.
             if waits.stop_timer(call.number):
                 self._draws.step = ("timer", key, call.number)
@@ -394,6 +433,11 @@ class StoreHost(Host):
         if self._due is None:
             self._due = DueObjects(self._objects, self._classes)
         return self._due.first()
+
+    def _overdue(self) -> Key | None:
+        """Return the object whose timer must fire next, if that is due."""
+        first = self._first_due()
+        return first[1] if first is not None and first[0] <= self._clock else None
 
     def _fire_next(self, key: Key) -> bool:
         """Fire the first timer of an object, if that is due. Return whether it was."""
@@ -423,29 +467,26 @@ class StoreHost(Host):
             self._draws.step = ("lost", key, session)
             self._call_internally(key, LOST_HOOK, session)
 
-    def _suspect(self) -> None:
-        """Drop a timer or a hook if the first steps of several entries in a row are skipped.
+    def _drop_timer(self, key: Key) -> None:
+        self._enter(key)
+        timer = _waits.current().timers[0]
+        _waits.current().stop_timer(timer.number)
+        _report_dropped(f"a call of {timer.method} that call_later set")
 
-        The cluster skips a step at which workers crash, but that may have crashed them instead.
-        """
-        first = self._first_due()
-        due = first[1] if first is not None and first[0] <= self._clock else None
-        self._skips += due is not None or self._is_sweeping()
-        if self._skips < _waits.SKIPS_MAX:
-            return
-        self._skips = 0
-        if due is not None:
-            self._enter(due)
-            timer = _waits.current().timers[0]
-            _waits.current().stop_timer(timer.number)
-            dropped = f"a call of {timer.method} that call_later set"
-        elif any(self._objects.header(name).pending for name in self._hooked):
-            for header in map(self._objects.header, self._hooked):
-                header.pending, header.sweep = [], None
-            dropped = f"the pending calls of {LOST_HOOK}"
+    def _drop_sweep(self, class_name: str) -> None:
+        header = self._objects.header(class_name)
+        if not header.ending:
+            header.pending, header.sweep = [], None
+            _report_dropped(f"the pending calls of {class_name}.{LOST_HOOK}")
+        elif header.muted is None:
+            # Its locks are still released.
+            header.muted = header.ending[0]
+            _report_dropped(f"the calls that call_when_lost set in {class_name} for a session")
         else:
-            for header in map(self._objects.header, self._classes):
-                del header.ending[:1]
-            self._is_ending = self._has_ending()
-            dropped = "the pending calls for a session that has ended"
-        sys.stderr.write(f"dropped {dropped}: it crashes workers\n")
+            del header.ending[0]
+            header.muted, self._is_ending = None, self._has_ending()
+            _report_dropped(f"the end of a session in {class_name}")
+
+
+def _report_dropped(work: str) -> None:
+    sys.stderr.write(f"dropped {work}: workers crashed there {_waits.SKIPS_MAX} times in a row\n")

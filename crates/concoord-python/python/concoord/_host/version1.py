@@ -113,6 +113,9 @@ class BlockHost(Host):
     def wake(self) -> None:
         """Do nothing: the timers have fired in `begin`."""
 
+    def skip_sweep(self, session: int | None) -> None:
+        """Do nothing, as for any skipped step."""
+
     def end_session(self, session: int) -> None:
         """Release the locks of a session that ended, and call the hooks of all objects."""
         _waits.current().end_session(session)
