@@ -59,6 +59,9 @@ class Account:
     def fill(self, size):
         self.value = [os.urandom(64) * (size // 64)]
 
+    def tie(self, size):
+        self.value = [self, b"x" * size]
+
     def spoil(self, how):
         self.value = (lambda: 0) if how == "dump" else Unloadable(1, 2)
 

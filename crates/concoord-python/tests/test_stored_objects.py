@@ -5,7 +5,10 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import socket
+import sys
+from pathlib import Path
 
 import frames
 import pytest
@@ -153,8 +156,7 @@ def test_session_ends_in_many_objects_in_bounded_steps(accounts: WorkerProcess) 
     assert len(objects_in(accounts.checkpoint())) == 500
     with continued(accounts) as worker:
         assert worker.apply(call(999, "texts")) == [["lost 7"]]
-        while worker.wake_at is not None:
-            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        wake_until_idle(worker)
         assert all(look(worker, name, "texts") == ["lost 7"] for name in range(0, 1200, 7))
         assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
 
@@ -204,10 +206,76 @@ def test_lost_hook_reaches_each_object_once_in_bounded_steps() -> None:
         worker.apply(lost(8))
         steps = [call(name, "draw", of=HOOKED) for name in ("1199", "0000", "new")]
         assert [sessions for _, sessions in worker.apply(*steps)] == [[7, 8], [7, 8], []]
-        while worker.wake_at is not None:
-            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        wake_until_idle(worker)
         seen = {tuple(look(worker, f"{name:04}", of=HOOKED)) for name in range(0, 1200, 7)}
         assert seen == {(7, 8)}
+
+
+SKIPPED_WAKE = ("skipped wake",)
+
+
+def skipped_lost(session: int):
+    return ("skipped end of session", CallInfo(session=session))
+
+
+def wake_until_idle(worker: WorkerProcess) -> None:
+    while worker.wake_at is not None:
+        worker.apply((WAKE,), clock_ms=worker.wake_at)
+
+
+def test_crashing_hook_costs_no_timer_and_no_lock(capfd) -> None:
+    with WorkerProcess(ACCOUNT, HOOKED) as worker:
+        worker.apply(call(1, "acquire", "lock", session=7), call(1, "draw", of=HOOKED))
+        worker.apply(skipped_lost(7))
+        worker.apply((WAKE,))
+        worker.apply((WAKE,))
+        assert worker.apply(call(1, "acquire", "lock", session=8)) == [True]
+        for _ in range(3):
+            worker.apply(call(2, "later", 0))
+            worker.apply(SKIPPED_WAKE)
+            # The timer is a suspect, too, so it fires without the hook.
+            if worker.wake_at is not None:
+                worker.apply((WAKE,))
+        assert (look(worker, 2, "texts"), worker.wake_at) == (["timer"] * 3, None)
+        assert look(worker, 1, of=HOOKED) == []
+    assert capfd.readouterr().err.count("dropped") == 1
+
+
+def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call(1, "acquire", "lock", session=7), call(1, "watch", session=7))
+        worker.apply(call(2, "watch", session=8))
+        worker.apply(skipped_lost(7))
+        worker.apply(SKIPPED_WAKE)
+        worker.apply(lost(8))
+        worker.apply(SKIPPED_WAKE)
+        # The strikes are part of the state.
+        worker.checkpoint()
+        with continued(worker) as other:
+            other.apply(SKIPPED_WAKE)
+            wake_until_idle(other)
+            assert (look(other, 1, "texts"), look(other, 2, "texts")) == ([], ["lost 8"])
+            assert other.apply(call(1, "acquire", "lock", session=9)) == [True]
+
+
+def test_crashing_timer_costs_no_hook() -> None:
+    with WorkerProcess(ACCOUNT, HOOKED) as worker:
+        worker.apply(call(1, "draw", of=HOOKED), *(call(1, "later", 0) for _ in range(4)))
+        worker.apply(skipped_lost(7))
+        for _ in range(11):
+            worker.apply(SKIPPED_WAKE)
+        wake_until_idle(worker)
+        assert (look(worker, 1, "texts"), look(worker, 1, of=HOOKED)) == ([], [7])
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_evicted_objects_with_cycles_are_freed() -> None:
+    with WorkerProcess(ACCOUNT, cached_objects=3) as worker:
+        for name in range(300):
+            worker.apply(call(name, "tie", 500_000))
+            worker.checkpoint()
+        status = Path(f"/proc/{worker.process.pid}/status").read_text()
+        assert int(re.search(r"VmHWM:\s*(\d+)", status)[1]) < 150_000
 
 
 def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerProcess) -> None:
@@ -218,8 +286,7 @@ def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerPro
         assert (worker.wake_at, worker.store.read) == (1000, [])
         assert worker.apply(call(999, "texts"), clock_ms=1000) == [["timer"]]
         assert len(objects_in(worker.checkpoint())) == 501
-        while worker.wake_at is not None:
-            worker.apply((WAKE,), clock_ms=worker.wake_at)
+        wake_until_idle(worker)
         assert all(look(worker, name, "texts") == ["timer"] for name in range(0, 1200, 7))
 
 

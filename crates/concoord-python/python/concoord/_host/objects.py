@@ -12,6 +12,7 @@ writes it, so that calls continue.
 from __future__ import annotations
 
 import collections
+import gc
 import itertools
 from typing import TYPE_CHECKING
 
@@ -40,6 +41,12 @@ CHANGED_MIN = 16
 
 PAGE_KEYS = 1000
 
+GARBAGE_BYTES_MIN = 32 << 20
+"""Garbage is collected once objects of the size of the cache were dropped, and at least of this."""
+
+YOUNG_CONTAINERS_MAX = 10_000
+"""Python collects garbage after 700 new containers, which takes a third of the time of a load."""
+
 
 class Objects:
     """All objects of a worker, in memory or in the store."""
@@ -58,6 +65,8 @@ class Objects:
         self._fetched: dict[Key, tuple[int, bytes] | None] = {}
         self._headers: dict[str, tuple[Header, bytes | None]] = {}
         self._forked: dict[Key, Loaded] = {}
+        self._dropped_size = 0
+        gc.set_threshold(YOUNG_CONTAINERS_MAX)
 
     def header(self, class_name: str) -> Header:
         """Return the header of a class. The next checkpoint saves changes of it."""
@@ -206,6 +215,7 @@ class Objects:
         class_name, name = key[0], key[1].encode()
         if loaded.instance is None:
             self._large.pop(key, None)
+            self._dropped(loaded.size)
             if loaded.size:
                 self._records.set(class_name, OBJECT + name, 0, None)
         elif loaded.is_large:
@@ -218,6 +228,7 @@ class Objects:
             self._records.set(class_name, OBJECT + name, loaded.version, record)
             self._large.pop(key, None)
             self._keep(key, loaded := copy)
+            self._dropped(copy.size)
         keys = loaded.keys(name)
         for each in keys ^ loaded.index_keys:
             self._records.set(class_name, each, 0, b"" if each in keys else None)
@@ -226,7 +237,7 @@ class Objects:
     def _save_large(self, key: Key, loaded: Loaded) -> bool:
         """Return False if the object is no longer large. This runs in the forked process."""
         pickled, copy = self._round_trip(key, loaded)
-        if len(pickled) < LARGE_BYTES // 2 or copy.has_sets():
+        if len(pickled) <= LARGE_BYTES or copy.has_sets():
             return False
         del copy
         self._records.set(key[0], OBJECT + key[1].encode(), loaded.version, pickled + LARGE)
@@ -262,9 +273,23 @@ class Objects:
             self._large[key] = loaded
             return
         while self._cache and self._cache_size + self._size_in_cache(loaded) > self._limit:
-            self._cache_size -= self._size_in_cache(self._cache.popitem(last=False)[1])
+            _, evicted = self._cache.popitem(last=False)
+            self._cache_size -= self._size_in_cache(evicted)
+            self._dropped(evicted.size)
         self._cache[key] = loaded
         self._cache_size += self._size_in_cache(loaded)
+
+    def _dropped(self, size: int) -> None:
+        """Count an object that has left memory. If it has cycles, only a collection frees it.
+
+        Python schedules those by the number of containers, however large their contents are.
+        """
+        self._dropped_size += size
+        # A collection visits all objects in memory. So wait until as many were dropped.
+        if self._dropped_size > max(self._limit, GARBAGE_BYTES_MIN):
+            self._dropped_size = -BYTES_FACTOR * sum(it.size for it in self._large.values())
+            with Apart(), _waits.separate():
+                gc.collect()
 
     def _size_in_cache(self, loaded: Loaded) -> int:
         return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
