@@ -106,7 +106,7 @@ const fn refusal(refusing: Refusing) -> Option<&'static str> {
         Refusing::Nothing => None,
         Refusing::Additions => Some("calls that add data or objects are refused"),
         Refusing::Writes => {
-            Some("calls that add data, and all writes to your classes, are refused")
+            Some("calls that add data are refused, and so are all writes to your own classes")
         }
     }
 }

@@ -18,3 +18,6 @@ class Hoard:
     @readonly
     def count(self) -> int:
         return len(self.items)
+
+    def ignore(self, _item: Any) -> None:
+        pass

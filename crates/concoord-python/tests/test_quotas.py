@@ -21,6 +21,7 @@ from released.replicas import THIS_BUILD, Replicas, request
 import concoord
 from concoord.exception import QuotaError, RefusedError
 from concoord.proxy import AtomicReference, Counter, Lock, Map, Queue
+from concoord.proxy.schedule import Schedule
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -184,6 +185,40 @@ def test_memory_quota_counts_all_objects_without_a_data_folder(cluster: Any) -> 
         count, message = fill(lambda n: HoardProxy(session=session, name=str(n)).add(BLOB))
     assert count * len(BLOB) > 1.9 * MIB
     assert "the memory quota is 2.0 MiB" in message
+
+
+def test_replica_without_a_data_folder_does_not_push_a_cluster_over_its_quota(replicas) -> None:
+    replicas.begin(1, "--memory-quota", "2MiB")
+    for name in range(60):
+        replicas.hoard(name).add(BLOB)
+    replicas.until(lambda: replicas.quota()["stored"]["used"] > 2 * MIB)
+    host, port = replicas.addresses[1].split(":")
+    joined = replicas.attempt("replica", "-a", host, "-p", port, "-b", replicas.boot)
+    assert joined.returncode
+    assert "start the replica with -w" in joined.stderr
+    replicas.hoard("new").add(1)
+
+
+def test_overwriting_is_not_refused_because_an_idle_object_is_large(replicas: Limited) -> None:
+    replicas.begin(1, "--memory-quota", "40MiB")
+    replicas.hoard("large").add(bytes(2 * MIB))
+    replicas.run("snapshot", "save", "first", "-b", replicas.boot)
+    replicas.hoard("small").add(1)
+    replicas.run("snapshot", "save", "second", "-b", replicas.boot)
+    for _ in range(20):
+        replicas.hoard("small").ignore(bytes(3 * MIB))
+
+
+def test_schedule_continues_after_a_refusal(replicas: Limited) -> None:
+    replicas.begin(1, "-oconcoord.object.schedule.Schedule")
+    schedule = Schedule(session=replicas.session, every=0.1)
+    run = schedule.take()
+    replicas.hoard(0).add(BLOB)
+    replicas.quota("--quota", "10kB")
+    replicas.until(lambda: replicas.quota()["refusing"] == "writes")
+    assert not works(run.complete)
+    replicas.quota("--quota", "1GiB")
+    assert schedule.take(timeout=60).due > run.due
 
 
 def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: Limited) -> None:

@@ -35,4 +35,4 @@ pub use self::overlay::{Overlay, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportError};
-pub use self::table::{Follower, Summary, Table, Tables};
+pub use self::table::{Follower, LARGE_VALUE_BYTES, Summary, Table, Tables};

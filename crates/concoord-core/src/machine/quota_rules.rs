@@ -12,7 +12,8 @@ use super::catalog::FoundClass;
 use super::objects::Objects;
 use super::state::State;
 
-/// [`INIT`] with arguments of up to this size counts as a removal. Proxies may send their defaults.
+/// [`INIT`] with arguments of up to this size empties an object, so it is allowed. The limit is not 0,
+/// since proxies may send default arguments.
 const RESET_BYTES_MAX: usize = 256;
 
 /// Returns the outcome of a method call or a creation that a quota refuses. Whether a call would

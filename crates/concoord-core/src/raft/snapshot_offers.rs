@@ -26,7 +26,7 @@ use raft_rs::SnapshotStatus;
 use raft_rs::eraftpb::{ConfState, Snapshot as Metadata};
 
 use super::Consensus;
-use crate::format::durable::{Content, Snapshot};
+use crate::format::durable::Snapshot;
 
 /// The peers that a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +172,11 @@ impl Consensus {
         self.node.mut_store().withdraw(Audience::Replicas);
     }
 
+    /// Keeps up to so many bytes of the log after a snapshot, until its recipients have caught up.
+    pub(crate) fn hold_log(&mut self, index: u64, bytes: u64) {
+        self.node.mut_store().catching_up = Some((index, bytes as usize));
+    }
+
     /// Offers a snapshot to peers that lag behind the log.
     pub(crate) fn offer_snapshot(
         &mut self,
@@ -188,10 +193,6 @@ impl Consensus {
         metadata.mut_metadata().index = position.index;
         metadata.mut_metadata().term = position.term;
         metadata.mut_metadata().set_conf_state(position.members);
-        if let Content::Tables(view) = &snapshot.content {
-            let bytes: u64 = view.summaries().0.values().map(|table| table.bytes).sum();
-            self.node.mut_store().catching_up = Some((position.index, (bytes / 4) as usize));
-        }
         let offers = &mut self.node.mut_store().offers;
         *offers.offer(to) =
             Offer { snapshot: Some((snapshot, metadata)), is_wanted: Cell::new(false) };

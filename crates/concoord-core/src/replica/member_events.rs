@@ -34,6 +34,11 @@ impl Replica {
     /// member in the hello as the sender.
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
         self.compares_contacts = true;
+        if hello.view_id.is_none()
+            && let Some(reason) = self.snapshots.refuse_member(&hello.member, self.base.facts())
+        {
+            return Welcome::Refused(reason);
+        }
         let Self { base, actions, peers, membership, .. } = self;
         let is_removal_unpersisted =
             membership.unpersisted_removals().any(|removed| removed.id == hello.member.id);

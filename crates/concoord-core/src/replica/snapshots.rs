@@ -332,6 +332,11 @@ impl Snapshots {
         usage::status(&self.summaries, facts)
     }
 
+    /// Returns why the quotas keep that replica from joining, if they do.
+    pub(crate) fn refuse_member(&self, new: &Member, facts: Facts<'_>) -> Option<String> {
+        usage::refuse_member(new, &self.summaries, facts)
+    }
+
     /// Whether the store lags so far that the replica must take no further calls.
     pub(crate) fn is_full(&self) -> bool {
         self.checkpoints.is_full()

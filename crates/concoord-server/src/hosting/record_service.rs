@@ -57,7 +57,8 @@ impl WorkerTables {
         tables
     }
 
-    /// Returns until when a process has waited for the store. That time is not the fault of its call.
+    /// Returns when a process last waited for the store, or `now` if one still does. The timeout of its
+    /// request starts again then.
     pub(crate) fn last_read(&self, now: Instant) -> Option<Instant> {
         let Reads { open, last_ended } = *self.reads();
         if open > 0 { Some(now) } else { last_ended }

@@ -66,7 +66,7 @@ impl Requests {
                 replies.send(connection, (call.sequence, outcome), actions);
             }
         };
-        // If the cancellation came on another connection, one of the two has broken unnoticed.
+        // The client has reconnected, and this replica can't tell which connection is alive.
         if let Some(connection) = cancelled.filter(|_| cancelled != called) {
             send(connection, outcome.clone());
         }

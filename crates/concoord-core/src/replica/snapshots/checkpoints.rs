@@ -43,7 +43,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::limits::{CHECKPOINT_CALLS, CHECKPOINT_ENTRY_BYTES, UNSTORED_BYTES_MAX};
-use concoord_store::{Changes, Checkpoint, NamedChanges, Table, Tables};
+use concoord_store::{Changes, Checkpoint, LARGE_VALUE_BYTES, NamedChanges, Table, Tables};
 
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
@@ -136,7 +136,7 @@ impl Checkpoints {
         self.schedule.is_wanted |= self.latest().is_none_or(|latest| latest < index);
     }
 
-    /// The worker has many changed objects. It may not have reached the last checkpoint yet.
+    /// The worker has many changed objects. Ignored while a checkpoint is open: it may save them.
     pub(super) fn worker_is_due(&mut self, facts: Facts<'_>) {
         self.schedule.is_wanted |= self.open.is_empty() && facts.is_serving_leader();
     }
@@ -281,6 +281,11 @@ impl Checkpoints {
     /// Returns the bytes of the entries after that state; `None` if a later one is under way.
     pub(super) fn bytes_since_stored(&self) -> Option<usize> {
         (self.latest() == self.stored()).then_some(self.schedule.bytes)
+    }
+
+    /// Whether the last complete checkpoint had a record that the worker writes in a forked process.
+    pub(super) const fn has_saved_large_record(&self) -> bool {
+        self.schedule.largest_record > LARGE_VALUE_BYTES
     }
 
     /// Returns the indexes that the store has or will get, in order.

@@ -7,7 +7,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, SnapshotMetadata};
 
 use super::Snapshots;
-use crate::format::durable::Snapshot;
+use crate::format::durable::{Content, Snapshot};
 use crate::raft::{Audience, SnapshotPosition};
 use crate::replica::base::Capturing;
 use crate::replica::events::{Action, StoreAction};
@@ -101,6 +101,12 @@ impl Snapshots {
         parts: &mut Capturing<'_>,
     ) {
         self.peer_waits_since = None;
+        if let Content::Tables(view) = &snapshot.content {
+            // A larger snapshot takes longer. The log is in memory, and no quota counts it.
+            let stored: u64 = view.summaries().0.values().map(|table| table.bytes).sum();
+            let memory = parts.machine.state().quotas.limits.map_or(u64::MAX, |it| it.memory);
+            parts.consensus.hold_log(position.index, (stored / 4).min(memory / 2));
+        }
         parts.consensus.offer_snapshot(Audience::Replicas, position, snapshot);
     }
 

@@ -12,12 +12,12 @@
 //!    [`Command::FirstQuotas`].
 //! 2. The leader computes the [`usage`] from the sums that its store has for each table, and from
 //!    the number of items in containers.
-//! 3. If that is above a quota, or was before, it proposes [`Command::Usage`].
+//! 3. If the usage exceeds a quota, or the last report did, it proposes [`Command::Usage`].
 //! 4. From that entry on, the state machine refuses calls by the usage in it (`quota_rules`).
 //! 5. Only a checkpoint changes the sums. So the leader proposes one early if the entries since the
 //!    last one may have filled a quota, and soon after any entry while calls are refused.
-//! 6. The checkpoint of a large hosted object takes long, and calls continue. If they may have added
-//!    so much meanwhile that all writes are to be refused, the leader reports that estimate.
+//! 6. Calls continue while a large hosted object is saved. The leader estimates what they add, and
+//!    reports the estimate if it exceeds 1.25 times the memory quota.
 //!
 //! # Invariants
 //!
@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::quota::{Excess, PerQuota, Quota, QuotaStatus, Refusing, Size};
+use concoord_protocol::view::Member;
 use concoord_store::Summaries;
 use tracing::Level;
 
@@ -72,7 +73,7 @@ pub(super) struct UsageMeter {
     measured: Duration,
     /// The stored checkpoint and the later ones, each with the bytes that the worker had got by then.
     sent_bytes: VecDeque<(u64, u64)>,
-    /// What the log of this replica says that the cluster refuses; `None` before it has quotas.
+    /// The refusal that this replica last logged; `None` until the cluster has quotas.
     noted: Option<Refusing>,
 }
 
@@ -101,12 +102,14 @@ impl UsageMeter {
             checkpoints.want(state.last_checkpoint + 1);
             self.measured = facts.now();
         }
-        let has_large_objects =
-            summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
+        // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
+        let saves_large_object = !is_failing
+            && checkpoints.has_saved_large_record()
+            && summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
         let feared = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
         let level = |usage| Some(Excess::of(usage, state.quotas.limits?)?.refusing);
         let is_urgent = level(feared) == Some(Refusing::Writes) && level(feared) != level(usage);
-        let usage = if has_large_objects && is_urgent { feared } else { usage };
+        let usage = if saves_large_object && is_urgent { feared } else { usage };
         let command = match state.quotas.limits {
             None if checkpoint == 0 => return None,
             Some(_) if checkpoint < state.quotas.measured_at => return None,
@@ -164,7 +167,7 @@ impl UsageMeter {
         bytes > 0 && (is_refusing && age >= REFUSING_INTERVAL || Quota::ALL.into_iter().any(is_due))
     }
 
-    /// Logs when refusals begin and end, and options that come too late.
+    /// Logs when refusals begin and end, and warns of a quota option that has no effect.
     pub(super) fn note_changes(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let quotas = &facts.machine.state().quotas;
         let Some(limits) = quotas.limits else { return };
@@ -203,10 +206,39 @@ pub(super) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaSta
     })
 }
 
+/// Returns why that replica must not join: it would be the first with its store in memory, and
+/// would put the cluster above its memory quota.
+pub(super) fn refuse_member(
+    new: &Member,
+    summaries: &Summaries,
+    facts: Facts<'_>,
+) -> Option<String> {
+    let limit = facts.machine.state().quotas.limits?.memory;
+    let needed = usage_with(summaries, true, facts).memory;
+    let is_first = has_store_in_memory(new) && !members_have_store_in_memory(facts);
+    (is_first && needed > limit).then(|| {
+        let (needed, limit) = (Size(needed), Size(limit));
+        format!(
+            "without a data folder the data would take {needed} of memory, and the memory quota is \
+             {limit}: start the replica with -w"
+        )
+    })
+}
+
+const fn has_store_in_memory(member: &Member) -> bool {
+    !member.durable && !member.witness
+}
+
+fn members_have_store_in_memory(facts: Facts<'_>) -> bool {
+    facts.view().members.iter().any(|(member, _)| has_store_in_memory(member))
+}
+
 /// Returns the stored bytes, and estimates the memory at the member that needs the most.
 fn usage(summaries: &Summaries, facts: Facts<'_>) -> PerQuota {
-    let view = facts.view();
-    let has_store_in_memory = view.members.iter().any(|(it, _)| !it.durable && !it.witness);
+    usage_with(summaries, members_have_store_in_memory(facts), facts)
+}
+
+fn usage_with(summaries: &Summaries, has_store_in_memory: bool, facts: Facts<'_>) -> PerQuota {
     let per_stored = if has_store_in_memory { MEMORY_STORE_RECORD_BYTES } else { 0 };
     // One byte of an entry can add an item, so these can't wait for the next checkpoint.
     let saved = summaries.0.get(TABLE).map_or(0, |table| table.records);

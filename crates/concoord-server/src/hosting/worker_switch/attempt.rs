@@ -131,7 +131,7 @@ impl Attempt {
             if let Some((_, reason)) = progress.failure.filter(|(failed, _)| *failed >= number) {
                 return Err(LoadError(reason.to_string()));
             }
-            // All further checkpoints wait behind the commit.
+            // No later checkpoint can complete it: after the commit, they wait for the new worker.
             if needs_another && self.progress.is_committed.get() {
                 return Err(LoadError("the checkpoint before the commit is incomplete".into()));
             }
