@@ -105,12 +105,10 @@ impl Peers {
             return (Welcome::NotYet(NotReady::Founding.to_string()), Some(exit));
         }
         let joins = self.contacts.cluster();
-        let welcome = match welcome::check_hello(hello, joins, is_removal_unpersisted, facts) {
-            Welcome::Peer { .. } if self.must_ask_bootstrap_first(hello, facts) => {
-                Welcome::NotYet("this replica first asks the addresses of -b".into())
-            }
-            welcome => welcome,
-        };
+        let mut welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
+        if matches!(welcome, Welcome::Peer { .. }) && self.must_ask_bootstrap_first(hello, facts) {
+            welcome = Welcome::NotYet("this replica first asks the addresses of -b".into());
+        }
         match &welcome {
             Welcome::Peer { .. } => self.accepted(hello, facts),
             Welcome::Refused(reason) => {
