@@ -3,23 +3,23 @@
 //! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
 //! existing cluster runs the cluster's code instead, and only reports a difference.
 
+mod version1;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use concoord_core::error::RestoreError;
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::format::snapshot_file::SnapshotError;
 use concoord_core::replica::{Hosting, Replica};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::package_rule::PackageRule;
-use concoord_protocol::version::Version;
 use concoord_store::Tables;
 use tokio::task::spawn_blocking;
 
 use crate::hosting::migration::{Migrator, migrated_classes};
 use crate::hosting::record_service::WorkerTables;
-use crate::hosting::worker::{LoadError, MigratedProcess, Worker, export_saved_state};
+use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
 use crate::node::inbox::Inbox;
 use crate::storage::SharedStore;
@@ -161,14 +161,8 @@ pub(crate) async fn migrate_backup(
             Content::Tables(store.store.view(tables).map_err(RestoreError::Store)?)
         }
         content @ (Content::Nothing | Content::Block(_)) => {
-            let mut block = content.block().cloned().unwrap_or_default();
-            if fields == FieldMatching::ByName && !saved.is_empty() {
-                block = by_field_names(block, &saved, &migration.code, object).await?;
-            }
-            let (spec, block) = ((&object.worker, store.clone()), std::future::ready(Ok(block)));
-            let migrated =
-                MigratedProcess::run(spec, &object.class, &migration, Version::default(), block);
-            migrated.await?.block.into()
+            let block = content.block().cloned().unwrap_or_default();
+            version1::migrate_block(block, &saved, &migration, fields, object, store).await?
         }
     };
     Ok(snapshot)
@@ -209,17 +203,6 @@ async fn migrate_tables(
     migrator.migrate_all().await?;
     tables.extend(migrator.finish().tables.keep(&migration.code.classes()));
     Ok(tables)
-}
-
-/// Adds the names of the fields to the values in a backup. Only the backup's own code knows them.
-async fn by_field_names(
-    state: Bytes,
-    saved: &Code,
-    local: &Code,
-    object: &ObjectSpec,
-) -> Result<Bytes, BackupError> {
-    let exported = export_saved_state(&object.worker, saved, &object.class, state.clone()).await;
-    Ok(or_by_position(exported, saved, local)?.unwrap_or(state))
 }
 
 /// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.

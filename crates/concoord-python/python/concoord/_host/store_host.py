@@ -175,8 +175,8 @@ class StoreHost(Host):
     def skip_sweep(self, session: int | None) -> None:
         """Take the place of `end_session` or `wake`, at which workers have crashed."""
         if session is not None:
-            for class_name in self._classes:
-                self._end_later(class_name, session)
+            for each in self._classes:
+                self._end_later(each, session)
             self._add_pending(session)
             return
         class_name = None if self._defers_sweep else self._next_swept()

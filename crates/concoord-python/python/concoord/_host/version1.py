@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import gc
 import pickle
+import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import determinism, pickling, version
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from concoord._concoord import Records
     from concoord._host.host import Step
     from concoord._host.state import Pipe
-    from concoord._host.waits import Key, Waits
+    from concoord._host.waits import Key, Timer, Waits
 
 FIRST: Key = ("", "")
 """The key of that first object. A state has the keys of version 1 if it has this one."""
@@ -82,11 +83,22 @@ class BlockHost(Host):
     def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
         """Begin a log entry, or a further part of it. Fire the timers that are due.
 
-        If the first step of the entry is skipped, no timer fires (see `Waits.begin`).
+        An entry may arrive in several parts, divided differently on each replica. So timers fire
+        with the first part only. None fires if the first step of the entry is skipped.
         """
         determinism.begin(index, time_ms)
         waits = _waits.current()
-        for timer in waits.begin(index, clock_ms, skips_first):
+        waits.clock = max(waits.clock, clock_ms)
+        if index == waits.index:
+            return
+        # Timers that these calls set fire with a later entry. Otherwise a method that calls itself
+        # after 0 seconds would never end.
+        waits.index, due = index, waits.due_timers()
+        if skips_first:
+            _suspect(waits, due)
+            return
+        waits.skips = 0
+        for timer in due:
             waits.key = timer.key
             # An earlier timer may have stopped this one.
             if waits.stop_timer(timer.number):
@@ -241,3 +253,13 @@ class BlockHost(Host):
 
         _waits.current().change_keys(new_key)
         self._objects = {new: it for key, it in self._objects.items() if (new := new_key(key))}
+
+
+def _suspect(waits: Waits, due: list[Timer]) -> None:
+    """Drop a timer if the first steps of several entries are skipped: it may crash the workers."""
+    waits.skips += bool(due)
+    if waits.skips == _waits.SKIPS_MAX:
+        waits.skips, waits.key = 0, due[0].key
+        waits.stop_timer(due[0].number)
+        message = f"dropped a call of {due[0].method} that call_later set: it crashes workers"
+        sys.stderr.write(message + "\n")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import bisect
 import contextlib
-import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._old_names import keep_old_name
@@ -98,8 +97,8 @@ class Waits:
         self._timers: list[Timer] = []
         self._owned: dict[int, tuple[Any, Owned]] = {}
         self.last_number = 0
-        self._index = 0
-        self._skips = 0
+        self.index = self.skips = 0
+        """Only for version 1: the last entry, and the strikes against the first timer."""
         self._reset_step()
 
     def _reset_step(self) -> None:
@@ -130,43 +129,17 @@ class Waits:
     def __getstate__(self) -> tuple[Any, ...]:
         """Return the replicated state, without the current step."""
         state = self._parked, self._timers, self._owned, self.last_number
-        return *state, self._index, self._skips
+        return *state, self.index, self.skips
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         """Restore a state that `__getstate__` returned."""
         self._parked, self._timers, self._owned, self.last_number = state[:4]
-        self._index, self._skips = state[4:]
+        self.index, self.skips = state[4:]
         self._reset_step()
 
-    def begin(self, index: int, clock: int, skips_first: bool) -> list[Timer]:
-        """Begin an entry. Return the timers to fire, in order, unless one of them stops another.
-
-        An entry may arrive in several parts, divided differently on each replica. So timers fire
-        with the first part only.
-        """
-        self.clock = max(self.clock, clock)
-        if index == self._index:
-            return []
-        self._index = index
-        # A copy: timers that these calls set fire with a later entry. Otherwise a method that calls
-        # itself after 0 seconds would never end.
-        due = self._timers[: bisect.bisect_right(self._timers, self.clock, key=lambda it: it.due)]
-        if skips_first:
-            self._suspect(due)
-            return []
-        self._skips = 0
-        return due
-
-    def _suspect(self, due: list[Timer]) -> None:
-        # The cluster skips the first step of an entry if workers crashed there. A timer that fired
-        # before the step may have crashed them instead. So drop a timer if this happens repeatedly.
-        self._skips += bool(due)
-        if self._skips == SKIPS_MAX:
-            self._skips = 0
-            self.key = due[0].key
-            self.stop_timer(due[0].number)
-            message = f"dropped a call of {due[0].method} that call_later set: it crashes workers"
-            sys.stderr.write(message + "\n")
+    def due_timers(self) -> list[Timer]:
+        """Return the timers that are due, in order."""
+        return self._timers[: bisect.bisect_right(self._timers, self.clock, key=lambda it: it.due)]
 
     def set_owned(self, owned: Owned, is_owned: bool) -> None:
         """Record whether a lock has owners, and so must be notified when a session ends."""

@@ -1,5 +1,7 @@
 //! The task that prepares the next worker for an upgrade, and reports how far it is.
 
+mod version1;
+
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use std::time::Duration;
 use concoord_core::replica::Event;
 use concoord_protocol::code::Migration;
 use concoord_protocol::version::Version;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::hosting::migration::{Migrator, check_removed, migrated_classes};
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
@@ -137,17 +139,5 @@ impl Attempt {
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    async fn migrate_block(&self) -> Result<Successor, LoadError> {
-        let Self { spec, store, worker, migration, .. } = self;
-        let worker = worker.as_ref().expect("version 1 adds no first worker");
-        let (class, block) = (worker.default_class(), worker.export(None));
-        let migrated =
-            MigratedProcess::run((spec, store.clone()), class, migration, Version::V1, block);
-        // The leader aborts a pending upgrade in time, but not one that it has already committed.
-        let limit = migration.timeout.saturating_add(spec.load_timeout);
-        let late = |_| LoadError(format!("the migration did not end within {limit:?}"));
-        Ok(Successor::Process(Box::new(timeout(limit, migrated).await.map_err(late)??)))
     }
 }

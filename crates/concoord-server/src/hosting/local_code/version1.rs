@@ -1,0 +1,29 @@
+//! A backup of cluster version 1 has all hosted objects in one block.
+
+use bytes::Bytes;
+use concoord_core::format::durable::Content;
+use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::version::Version;
+
+use super::{BackupError, or_by_position};
+use crate::hosting::worker::{MigratedProcess, export_saved_state};
+use crate::node::config::{FieldMatching, ObjectSpec};
+use crate::storage::SharedStore;
+
+/// Returns the block of a backup after a migration.
+pub(super) async fn migrate_block(
+    mut block: Bytes,
+    saved: &Code,
+    migration: &Migration,
+    fields: FieldMatching,
+    ObjectSpec { worker, class, .. }: &ObjectSpec,
+    store: &SharedStore,
+) -> Result<Content, BackupError> {
+    // Only the backup's own code knows the names of the fields.
+    if fields == FieldMatching::ByName && !saved.is_empty() {
+        let exported = export_saved_state(worker, saved, class, block.clone()).await;
+        block = or_by_position(exported, saved, &migration.code)?.unwrap_or(block);
+    }
+    let (spec, block) = ((worker, store.clone()), std::future::ready(Ok(block)));
+    Ok(MigratedProcess::run(spec, class, migration, Version::default(), block).await?.block.into())
+}
