@@ -28,6 +28,10 @@ pub(crate) enum NotReady {
     SpareWitness,
     CatchingUp,
     NoMember,
+    /// It waits for its removal, and then joins again.
+    DiscardsStore,
+    /// At the leader: a voter is leaving, and without it these are missing for a quorum.
+    NeedsLeavingVoter(Vec<Address>),
     Unhealthy(Problem),
     WitnessLeads(LeadingWitness),
     /// The commit index has not advanced for this time, since these voters accept no entries.
@@ -48,6 +52,18 @@ impl fmt::Display for NotReady {
             Self::SpareWitness => "the witness will vote once two replicas with objects do",
             Self::CatchingUp => "the replica is catching up with its cluster",
             Self::NoMember => "the replica is no longer a member",
+            Self::DiscardsStore => {
+                "the store is damaged; the replica copies the state once the others have a quorum \
+                 without it"
+            }
+            Self::NeedsLeavingVoter(silent) => {
+                return write!(
+                    f,
+                    "no quorum: a replica is leaving or must copy the state, and {} can't be \
+                     reached. Start it, or remove it with `concoord members remove`",
+                    list(silent)
+                );
+            }
             Self::NewLeader => "the replica has just become the leader",
             Self::Electing => "no leader at the moment, the replicas are electing one",
             Self::Unhealthy(problem) => return problem.fmt(f),

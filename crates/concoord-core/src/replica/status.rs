@@ -169,6 +169,16 @@ impl Replica {
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(super) fn not_ready(&self) -> Option<NotReady> {
-        self.health.not_ready(self.base.facts())
+        let facts = self.base.facts();
+        if self.has_wrong_state() && !self.health.has_diverged() {
+            return Some(NotReady::DiscardsStore);
+        }
+        if self.membership.is_leaving_voter_needed(facts) {
+            let silent = facts.silent_voters();
+            if !silent.is_empty() {
+                return Some(NotReady::NeedsLeavingVoter(silent));
+            }
+        }
+        self.health.not_ready(facts)
     }
 }

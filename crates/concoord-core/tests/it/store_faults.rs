@@ -15,6 +15,7 @@ use crate::sim::{
 };
 use crate::world::World;
 use crate::world::clients::object;
+use crate::world::disk::End;
 use crate::world::stores::Damage;
 
 /// Clients call during each fault, and almost each entry is a checkpoint.
@@ -102,6 +103,23 @@ pub(crate) fn damaged_store(seed: u64) -> World {
     world.wait_for(20 * SECOND, |world| world.has_served(node));
     assert!(world.counts().get("rejoined with a new id") <= Some(&1), "a sound store was dropped");
     world
+}
+
+#[test]
+fn cluster_says_why_a_damaged_replica_waits_for_a_dead_one() {
+    for seed in 0..5 {
+        let mut world = World::new(seed);
+        (world.durable, world.same_host) = (true, false);
+        cluster(&mut world, 3);
+        let (leader, dead) = (world.leader(), world.follower());
+        let damaged = 3 - leader - dead;
+        world.crash(dead, End::Killed);
+        damage_under_load(&mut world, damaged, Damage::FlippedBit);
+        world.wait_for(60 * SECOND, |world| world.reason(damaged).contains("store is damaged"));
+        world.wait_for(20 * SECOND, |world| world.reason(leader).contains("members remove"));
+        world.start(dead, vec![]);
+        recover_and_check(&mut world);
+    }
 }
 
 #[test]

@@ -113,12 +113,14 @@ impl<'a> Facts<'a> {
         if view.has_quorum(|id| id == self.id() || self.is_reachable(id)) {
             return None;
         }
-        let others = view.voters().filter(|voter| voter.id != self.id());
+        Some(MissingVoters { voters: view.voters().count(), silent: self.silent_voters() })
+    }
+
+    /// Returns the other voters that can't be reached.
+    pub(crate) fn silent_voters(&self) -> Vec<Address> {
+        let others = self.view().voters().filter(|voter| voter.id != self.id());
         let silent = others.filter(|voter| !self.is_reachable(voter.id));
-        Some(MissingVoters {
-            voters: view.voters().count(),
-            silent: silent.map(|voter| voter.address.clone()).collect(),
-        })
+        silent.map(|voter| voter.address.clone()).collect()
     }
 
     /// Returns the members whose latest address is that one.

@@ -1,12 +1,18 @@
 //! Measures how far the worker is behind the log.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::view::ReplicaId;
 
 use crate::replica::base::Facts;
+
+/// The limit of the lag right after an upgrade. A replica that has missed the upgrade migrates its
+/// objects only then, and clients should use the others meanwhile.
+const UPGRADE_LAG_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct WorkerLag {
@@ -16,6 +22,10 @@ pub(super) struct WorkerLag {
     /// Since when the worker has had work to do, while it has yet to restore a snapshot.
     restoring: Option<Duration>,
     missing: Option<MissingWorker>,
+    /// The code at the last measurement.
+    code: Option<Arc<Code>>,
+    /// The last step that the worker had received when the code changed, until it has run that.
+    upgraded_at: Option<u64>,
     /// The leader that last reported the progress of its worker, and the step up to which that
     /// worker has run everything.
     leader_progress: Option<(ReplicaId, u64)>,
@@ -87,6 +97,11 @@ impl WorkerLag {
     pub(super) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
         let (undone, last) = facts.machine.steps().numbers();
         let first = undone.into_iter().chain(oldest_read).min();
+        let code = facts.machine.code();
+        if self.code.replace(Arc::clone(code)).is_some_and(|before| !Arc::ptr_eq(&before, code)) {
+            self.upgraded_at = Some(last);
+        }
+        self.upgraded_at.take_if(|step| undone.is_none_or(|undone| undone > *step));
         let marks = &mut self.marks;
         while marks.front().is_some_and(|(number, _)| first.is_none_or(|first| *number < first)) {
             marks.pop_front();
@@ -100,6 +115,7 @@ impl WorkerLag {
     /// find a call that crashes it.
     pub(super) fn lag(&self, facts: Facts<'_>) -> Option<Duration> {
         let taken = facts.now().saturating_sub(self.since()?);
-        (taken > facts.config.worker_timeout).then_some(taken)
+        let limit = self.upgraded_at.map_or(facts.config.worker_timeout, |_| UPGRADE_LAG_MAX);
+        (taken > limit).then_some(taken)
     }
 }
