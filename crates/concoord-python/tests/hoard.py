@@ -19,5 +19,8 @@ class Hoard:
     def count(self) -> int:
         return len(self.items)
 
+    def generate(self, size: int) -> None:
+        self.items.append(b"x" * size)
+
     def ignore(self, _item: Any) -> None:
         pass

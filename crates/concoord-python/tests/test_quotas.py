@@ -209,6 +209,11 @@ def test_overwriting_is_not_refused_because_an_idle_object_is_large(replicas: Li
         replicas.hoard("small").ignore(bytes(3 * MIB))
 
 
+def test_data_that_a_method_generates_is_measured(replicas: Limited) -> None:
+    replicas.begin(1, "--quota", "8MiB")
+    fill(lambda _: replicas.hoard(0).generate(100_000), most=1500)
+
+
 def test_schedule_continues_after_a_refusal(replicas: Limited) -> None:
     replicas.begin(1, "-oconcoord.object.schedule.Schedule")
     schedule = Schedule(session=replicas.session, every=0.1)
@@ -330,6 +335,7 @@ WRITERS: dict[str, Callable[[Limited, int], object]] = {
     "references": lambda it, n: AtomicReference(session=it.session, name=str(n)).set(bytes(MIB)),
     "large objects": lambda it, n: it.hoard(n).add(bytes(2 * MIB)),
     "small objects": lambda it, n: it.hoard(n).add(bytes(400_000)),
+    "generated objects": lambda it, n: it.hoard(n % 4).generate(200_000),
     "one object": lambda it, n: it.hoard(0).add(*range(20_000 * n, 20_000 * n + 20_000)),
 }
 
@@ -377,7 +383,10 @@ def test_endless_writer_is_refused_under_a_cap_of_one_gibibyte(
         start_in_memory(0)
         replicas.line_of(replicas.processes[0])
     # The leader may have estimated a large object as somewhat larger than it is.
-    fill(lambda n: WRITERS[writer](replicas, number + n), 50 if writer == "one object" else 1)
+    fill(
+        lambda n: WRITERS[writer](replicas, number + n),
+        50 if writer in {"one object", "generated objects"} else 1,
+    )
     with Lock(session=replicas.session):
         assert Counter(session=replicas.session).increment_and_get() == 2
     assert (replicas.hoard(0).count() > 0) == ("object" in writer)

@@ -15,7 +15,8 @@
 //! 3. If the usage exceeds a quota, or the last report did, it proposes [`Command::Usage`].
 //! 4. From that entry on, the state machine refuses calls by the usage in it (`quota_rules`).
 //! 5. Only a checkpoint changes the sums. So the leader proposes one early if the entries since the
-//!    last one may have filled a quota, and soon after any entry while calls are refused.
+//!    last one may have filled a quota, and soon after any entry while calls are refused. The worker
+//!    asks for one when its memory has grown, since a method may generate data.
 //! 6. Calls continue while a large hosted object is saved. The leader estimates what they add, and
 //!    reports the estimate if it exceeds 1.25 times the memory quota.
 //!
@@ -61,6 +62,9 @@ const REFUSING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The same above half of a quota, so that alerts follow the usage.
 const HALF_FULL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The same below half of a quota.
+const INTERVAL: Duration = Duration::from_mins(1);
 
 /// A command that has had no effect within this time is proposed again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -161,7 +165,7 @@ impl UsageMeter {
         let is_due = |quota| {
             let (used, limit) = (usage.of(quota), limits.of(quota));
             bytes as u64 * EXPANSION > limit.saturating_sub(used).max(limit / OVERSHOOT_DIVISOR)
-                || used > limit / 2 && age >= HALF_FULL_INTERVAL
+                || age >= if used > limit / 2 { HALF_FULL_INTERVAL } else { INTERVAL }
         };
         let is_refusing = quotas.excess().is_some();
         bytes > 0 && (is_refusing && age >= REFUSING_INTERVAL || Quota::ALL.into_iter().any(is_due))

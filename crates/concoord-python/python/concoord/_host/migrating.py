@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 @contextlib.contextmanager
-def restoring() -> Iterator[None]:
+def restoring(what: str = "the objects") -> Iterator[None]:
     """Load what other code has written. Turn errors into advice."""
     try:
         yield
     except MigrationError:
         raise
     except BaseException as error:
-        message = f"the new code can't restore the objects:\n{_traceback.user_text(error)}"
+        message = f"the new code can't restore {what}:\n{_traceback.user_text(error)}"
         if isinstance(error, ModuleNotFoundError):
             message += (
                 "\nStored values have classes of that module. For this upgrade, keep a module "

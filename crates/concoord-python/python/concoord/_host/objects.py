@@ -14,6 +14,7 @@ from __future__ import annotations
 import collections
 import gc
 import itertools
+import resource
 from typing import TYPE_CHECKING
 
 from concoord._host import waits as _waits
@@ -39,6 +40,9 @@ CHANGED_MAX = 1000
 CHANGED_MIN = 16
 """More than these do so as well, if they take more memory than the cache."""
 
+GROWTH_MAX = 1.25
+"""So does a growth of the process by this factor."""
+
 PAGE_KEYS = 1000
 
 GARBAGE_BYTES_MIN = 32 << 20
@@ -57,7 +61,8 @@ class Objects:
         self._records = records
         self.changed: dict[Key, Loaded] = {}
         self._changed_size = 0
-        self.is_checkpoint_due = False
+        self._is_checkpoint_due = False
+        self._peak = _peak_memory()
         self._large: dict[Key, Loaded] = {}
         self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
         self._cache_size = 0
@@ -116,8 +121,18 @@ class Objects:
             self._changed_size += self._size_in_cache(loaded)
         count = len(self.changed)
         if count % CHANGED_MAX == 0 or (count > CHANGED_MIN and self._changed_size > self._limit):
-            self.is_checkpoint_due, self._changed_size = True, 0
+            self._is_checkpoint_due, self._changed_size = True, 0
         return loaded
+
+    def take_checkpoint_due(self) -> bool:
+        """Return whether many objects have changed since the last call, or they may have grown.
+
+        Only a checkpoint measures them for the quotas.
+        """
+        is_due, self._is_checkpoint_due = self._is_checkpoint_due, False
+        if (peak := _peak_memory()) > self._peak * GROWTH_MAX:
+            is_due, self._peak = True, peak
+        return is_due
 
     def replace(self, key: Key, instance: object) -> None:
         """Replace the instance of a changed object. `None` removes it."""
@@ -293,6 +308,11 @@ class Objects:
 
     def _size_in_cache(self, loaded: Loaded) -> int:
         return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
+
+
+def _peak_memory() -> int:
+    """Return the most memory that this process has had, in a unit of the system."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def _described(key: Key) -> str:

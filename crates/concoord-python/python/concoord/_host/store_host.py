@@ -55,6 +55,7 @@ class StoreHost(Host):
         self._records = records
         self._objects = Objects(classes, records)
         self.fetch = self._objects.fetch
+        self.take_checkpoint_due = self._objects.take_checkpoint_due
         self._hooked = sorted(name for name, hosted in classes.items() if hosted.has_lost_hook)
         self._due: DueObjects | None = None
         self._with_sessions: set[Key] = set()
@@ -141,11 +142,6 @@ class StoreHost(Host):
         if (self._has_overdue_timers and first and first[0] <= self._clock) or self._is_sweeping():
             return self._clock + 1
         return None if first is None else first[0]
-
-    def take_checkpoint_due(self) -> bool:
-        """Return whether many objects have changed since the last call."""
-        is_due, self._objects.is_checkpoint_due = self._objects.is_checkpoint_due, False
-        return is_due
 
     def end_session(self, session: int) -> None:
         """Drop the parked calls of a session that ended, release its locks, and call the hooks."""
@@ -320,7 +316,7 @@ class StoreHost(Host):
                 determinism.begin(upgrade, time_ms)
                 determinism.end()
                 self._draws.step = ("loading", key)
-                with restoring():
+                with restoring(f"the {hosted.cls.__name__} object {name!r:.200}"):
                     new = Loaded.load(hosted, record[1])
                 new.version, new.waits.clock = record[0], clock_ms
                 _waits.set_current(new.waits)
