@@ -130,10 +130,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
             if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
                 note(warning);
             }
-            let when = if is_version_1 { "while" } else { "briefly after" };
-            note(format!(
-                "This will {steps}. Calls wait {when} the replicas migrate their objects."
-            ));
+            note(format!("This will {steps}. {}", pause_notice(is_version_1)));
             let started = Instant::now();
             for request in &requests {
                 upgrade(&client, request)?;
@@ -291,6 +288,14 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
         failure.message += ". --dry-run shows whether the cluster has switched";
     }
     Err(failure)
+}
+
+const fn pause_notice(is_version_1: bool) -> &'static str {
+    if is_version_1 {
+        "Calls wait while the replicas migrate their objects."
+    } else {
+        "The replicas migrate their objects in the background. Calls wait only at the end."
+    }
 }
 
 #[cfg(test)]

@@ -119,6 +119,8 @@ fn faults_of_a_backup_are_reported() {
     };
     ends(&["snapshot", "show", &damaged], &format!("damaged before byte {}", bytes.len()));
     ends(&["snapshot", "show", &short], &format!("it ends at byte {at}"));
+    fs::write(&short, &bytes[..100]).unwrap();
+    ends(&["snapshot", "show", &short], "it ends at byte 100");
     ends(&["snapshot", "show", &path("absent")], "can't be read");
     let (code, message) =
         output_of(&["snapshot", "restore", &damaged, "-o", Counter::CLASS]).unwrap_err();

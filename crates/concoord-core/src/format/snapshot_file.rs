@@ -263,7 +263,7 @@ pub fn read_in_parts(
     let FileHeader { metadata, index, term, state: state_bytes, object } = header;
     let claimed = state_bytes.checked_add(object.unwrap_or(0));
     if claimed.is_none_or(|claimed| claimed > bytes_max) {
-        return Err(from.damaged());
+        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
     let mut number = 0;
     let mut state = Vec::with_capacity(usize::try_from(state_bytes).map_err(|_| from.damaged())?);
@@ -489,7 +489,8 @@ mod tests {
     #[test]
     fn size_beyond_file_is_refused() {
         let bytes = written(&snapshot(1000, None));
-        assert!(matches!(read(&mut &*bytes, 999), Err(SnapshotError::Damaged(_))));
+        let Err(SnapshotError::Io(error)) = read(&mut &*bytes, 999) else { panic!() };
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

@@ -108,8 +108,10 @@ impl Catalog {
     }
 
     /// Whether requests that were routed and authorized under `old` are still right. They are not if
-    /// the default class has changed, a former name has gone, or a read-only method writes, has gone
-    /// or has another class name: the worker may still have a read of it.
+    /// - the default class has changed,
+    /// - a former name has gone, or
+    /// - a read-only method has gone, writes now, or belongs to a renamed class. The worker may still
+    ///   have a read of it.
     pub(crate) fn keeps_requests_of(&self, old: &Self) -> bool {
         // Clients learn the default class in the welcome.
         self.default_class == old.default_class

@@ -272,7 +272,7 @@ impl DataFolder {
     pub(super) fn damaged(&self, flaw: &str) -> StorageError {
         let text = format!(
             ": {flaw}. To fetch the state from the peers instead, run `concoord rebuild --data-dir \
-             {}`, and start the replica again with -b",
+             {}`, and start the replica again with -b. If it has no peers, restore a backup",
             self.path.display()
         );
         StorageError::new(&self.path, text)

@@ -146,7 +146,8 @@ class Host(abc.ABC):
                 waits.blocking_outcome(error)
         except BaseException as error:
             # Includes SystemExit, since the process also hosts other objects.
-            sys.stderr.write(_traceback.text(error) + "\n")
+            where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
+            sys.stderr.write(f"{where}:\n{_traceback.text(error)}\n")
 
 
 def removed_error(name: str) -> Exception:

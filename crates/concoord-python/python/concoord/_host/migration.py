@@ -44,7 +44,7 @@ def check_waits(waits: Waits, objects: dict[Any, Any], *, can_wake: bool) -> Non
         if not hasattr(objects[timer.key], timer.method):
             message = (
                 f"a timer will call '{timer.method}', which the new class lacks: keep that method, "
-                f"or cancel the timer in {MIGRATE}"
+                f"or cancel the timer in {MIGRATE}. The same holds for calls of call_when_lost"
             )
             raise MigrationError(message)
     if not can_wake and any(key in objects for key in waits.keys_with_parked()):

@@ -55,7 +55,7 @@ fn refusal_of(folder: &Path, owner: FolderOwner) -> String {
 }
 
 const ADVICE: &str = "To fetch the state from the peers instead, run `concoord rebuild --data-dir \
-                      DIR`, and start the replica again with -b";
+                      DIR`, and start the replica again with -b. If it has no peers, restore a backup";
 
 fn next(storage: &mut Storage) -> StorageEvent {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
