@@ -3,6 +3,7 @@
 //! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
 //! existing cluster runs the cluster's code instead, and only reports a difference.
 
+mod backup_error;
 mod version1;
 
 use std::rc::Rc;
@@ -10,36 +11,19 @@ use std::sync::Arc;
 
 use concoord_core::error::RestoreError;
 use concoord_core::format::durable::{Content, Snapshot};
-use concoord_core::format::snapshot_file::SnapshotError;
 use concoord_core::replica::{Hosting, Replica};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_store::Tables;
 use tokio::task::spawn_blocking;
 
+use self::backup_error::{BackupError, or_by_position};
 use crate::hosting::migration::{Migrator, migrated_classes};
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
 use crate::node::inbox::Inbox;
 use crate::storage::SharedStore;
-
-/// Why a cluster can't start from a backup.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
-    #[error(transparent)]
-    Invalid(#[from] RestoreError),
-    #[error("the backup can't be restored: {0}")]
-    Import(#[from] SnapshotError),
-    #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
-    Migration(#[from] LoadError),
-    #[error(
-        "the backup's own code does not run here, and only that knows the names of the stored \
-         fields: {0}\nName a Python that runs it after the new one: --python NEW --python OLD. Or, \
-         if no dataclass, named tuple or enum has changed, use --by-position."
-    )]
-    OwnCode(LoadError),
-}
 
 /// Loads the classes of `-o`. Also returns their worker, if any class is hosted. `has_cluster`: the
 /// replica gets the code from its data folder or from other members, so a failure to load the files
@@ -203,24 +187,4 @@ async fn migrate_tables(
     migrator.migrate_all().await?;
     tables.extend(migrator.finish().tables.keep(&migration.code.classes()));
     Ok(tables)
-}
-
-/// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.
-fn or_by_position<T>(
-    result: Result<T, LoadError>,
-    saved: &Code,
-    local: &Code,
-) -> Result<Option<T>, BackupError> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        // The same source files define the same fields.
-        Err(error) if saved.sources == local.sources => {
-            tracing::warn!(
-                "the backup's own code does not run here, so its values are read by position. They \
-                 are right only if no package has changed a dataclass, named tuple or enum: {error}"
-            );
-            Ok(None)
-        }
-        Err(error) => Err(BackupError::OwnCode(error)),
-    }
 }

@@ -5,7 +5,7 @@ use concoord_core::format::durable::Content;
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 
-use super::{BackupError, or_by_position};
+use super::backup_error::{BackupError, or_by_position};
 use crate::hosting::worker::{MigratedProcess, export_saved_state};
 use crate::node::config::{FieldMatching, ObjectSpec};
 use crate::storage::SharedStore;

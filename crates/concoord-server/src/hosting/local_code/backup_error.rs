@@ -1,0 +1,44 @@
+//! Why a cluster can't start from a backup, and when it can without the backup's own code.
+
+use concoord_core::error::RestoreError;
+use concoord_core::format::snapshot_file::SnapshotError;
+use concoord_protocol::code::Code;
+
+use crate::hosting::worker::LoadError;
+
+/// Why a cluster can't start from a backup.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error(transparent)]
+    Invalid(#[from] RestoreError),
+    #[error("the backup can't be restored: {0}")]
+    Import(#[from] SnapshotError),
+    #[error("the backup can't be migrated: {0}\nWithout -o, it is restored with its own code.")]
+    Migration(#[from] LoadError),
+    #[error(
+        "the backup's own code does not run here, and only that knows the names of the stored \
+         fields: {0}\nName a Python that runs it after the new one: --python NEW --python OLD. Or, \
+         if no dataclass, named tuple or enum has changed, use --by-position."
+    )]
+    OwnCode(LoadError),
+}
+
+/// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.
+pub(super) fn or_by_position<T>(
+    result: Result<T, LoadError>,
+    saved: &Code,
+    local: &Code,
+) -> Result<Option<T>, BackupError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        // The same source files define the same fields.
+        Err(error) if saved.sources == local.sources => {
+            tracing::warn!(
+                "the backup's own code does not run here, so its values are read by position. They \
+                 are right only if no package has changed a dataclass, named tuple or enum: {error}"
+            );
+            Ok(None)
+        }
+        Err(error) => Err(BackupError::OwnCode(error)),
+    }
+}
