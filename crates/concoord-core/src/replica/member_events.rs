@@ -35,9 +35,9 @@ impl Replica {
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
         self.compares_contacts = true;
         if hello.view_id.is_none()
-            && let Some(reason) = self.snapshots.refuse_member(&hello.member, self.base.facts())
+            && let Err(error) = self.snapshots.check_member(&hello.member, self.base.facts())
         {
-            return Welcome::Refused(reason);
+            return Welcome::Refused(error.to_string());
         }
         let Self { base, actions, peers, membership, .. } = self;
         let is_removal_unpersisted =

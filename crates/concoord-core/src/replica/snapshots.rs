@@ -332,9 +332,13 @@ impl Snapshots {
         usage::status(&self.summaries, facts)
     }
 
-    /// Returns why the quotas keep that replica from joining, if they do.
-    pub(crate) fn refuse_member(&self, new: &Member, facts: Facts<'_>) -> Option<String> {
-        usage::refuse_member(new, &self.summaries, facts)
+    /// Checks that the quotas let a replica join.
+    pub(crate) fn check_member(
+        &self,
+        new: &Member,
+        facts: Facts<'_>,
+    ) -> Result<(), usage::NeedsDataFolder> {
+        usage::check_member(new, &self.summaries, facts)
     }
 
     /// Whether the store lags so far that the replica must take no further calls.

@@ -114,6 +114,7 @@ fn cluster_says_why_a_damaged_replica_waits_for_a_dead_one() {
         let (leader, dead) = (world.leader(), world.follower());
         let damaged = 3 - leader - dead;
         world.crash(dead, End::Killed);
+        world.run_for(SECOND);
         damage_under_load(&mut world, damaged, Damage::FlippedBit);
         world.wait_for(60 * SECOND, |world| world.reason(damaged).contains("store is damaged"));
         world.wait_for(20 * SECOND, |world| world.reason(leader).contains("members remove"));

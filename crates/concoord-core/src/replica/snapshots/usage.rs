@@ -210,23 +210,30 @@ pub(super) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaSta
     })
 }
 
-/// Returns why that replica must not join: it would be the first with its store in memory, and
-/// would put the cluster above its memory quota.
-pub(super) fn refuse_member(
+/// Why a replica must not join: it would be the first with its store in memory, and would put the
+/// cluster above its memory quota.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "without a data folder the data would take {needed} of memory, and the memory quota is {limit}: \
+     start the replica with -w"
+)]
+pub(crate) struct NeedsDataFolder {
+    needed: Size,
+    limit: Size,
+}
+
+/// Checks that the quotas let a replica join.
+pub(super) fn check_member(
     new: &Member,
     summaries: &Summaries,
     facts: Facts<'_>,
-) -> Option<String> {
-    let limit = facts.machine.state().quotas.limits?.memory;
+) -> Result<(), NeedsDataFolder> {
+    let limit = facts.machine.state().quotas.limits.map_or(u64::MAX, |limits| limits.memory);
     let needed = usage_with(summaries, true, facts).memory;
-    let is_first = has_store_in_memory(new) && !members_have_store_in_memory(facts);
-    (is_first && needed > limit).then(|| {
-        let (needed, limit) = (Size(needed), Size(limit));
-        format!(
-            "without a data folder the data would take {needed} of memory, and the memory quota is \
-             {limit}: start the replica with -w"
-        )
-    })
+    if has_store_in_memory(new) && needed > limit && !members_have_store_in_memory(facts) {
+        return Err(NeedsDataFolder { needed: Size(needed), limit: Size(limit) });
+    }
+    Ok(())
 }
 
 const fn has_store_in_memory(member: &Member) -> bool {
