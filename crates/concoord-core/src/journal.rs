@@ -22,14 +22,15 @@
 //!
 //! - Each worker runs the calls in the order of the log.
 //! - The replica receives each answer once. The journal drops repeated answers.
-//! - The journal skips a call only if the replica says so, since all replicas must skip the same calls.
+//! - The journal skips a call or a checkpoint only if the replica says so, since both change results.
 //!
 //! # Failures
 //!
 //! - A call crashes the worker: the new worker runs the unanswered calls one by one. If two workers
 //!   in a row crash at the same call, the journal reports it ([`Event::CallCrashed`]).
 //! - A call kills the replica, too: `crash_record` finds it across restarts.
-//! - Workers crash repeatedly while they save or restore a state: the snapshot or the restore fails.
+//! - Two workers crash at a checkpoint: the journal reports that, too ([`Event::CheckpointCrashed`]).
+//! - Two workers crash while they write a snapshot or restore a state: that fails.
 //!
 //! # Files
 //!
@@ -67,6 +68,7 @@ use self::request_list::RequestList;
 pub use self::saved_states::SavedState;
 pub use self::sending::NextMessage;
 use self::version1::BlockSchedule;
+use self::worker_ends::StateWork;
 use crate::replica::{Event, WorkerAction};
 
 /// The requests for one worker, and for the processes that replace it.
@@ -97,8 +99,8 @@ pub struct Journal {
     /// Whether the replica waits for [`Event::Restored`].
     is_restoring: bool,
     blocks: BlockSchedule,
-    /// Number of successive crashes while saving or restoring a state.
-    crashes: u32,
+    /// The last work on the state at which a worker has crashed.
+    crashed_work: Option<StateWork>,
     /// Whether a new worker would crash again. It is not started until the replica has decided what to
     /// do.
     failed: bool,
@@ -185,6 +187,9 @@ impl Journal {
                 self.requests.push(ToWorker::SaveChanges(number));
             }
             WorkerAction::Stored(number) => self.checkpoints.stored = number,
+            WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {
+                return self.skip_checkpoint(number);
+            }
             WorkerAction::Skip(number) => return self.skip(number),
             WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
@@ -209,7 +214,7 @@ impl Journal {
         // Earlier crashes say nothing about the new state.
         self.suspects = None;
         self.last_strike = None;
-        self.crashes = 0;
+        self.crashed_work = None;
         self.failed = false;
     }
 

@@ -54,6 +54,19 @@ pub enum PeerMessage {
     Migrated(UpgradeId, Result<(), ExternalError>),
     /// The store of the sender had this digest at the checkpoint with this index and term.
     StoreDigest((u64, u64), u64),
+    /// A message about a checkpoint that crashes a worker.
+    Checkpoint(CheckpointMessage),
+}
+
+/// Messages by which a replica learns whether the checkpoint at an index crashes only its own worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckpointMessage {
+    /// It has crashed the worker of the sender twice. The receiver answers once its own has ended it.
+    Crashed(u64),
+    /// The sender has completed it, or a later one.
+    Completed(u64),
+    /// It has failed at the sender, too.
+    Failed(u64),
 }
 
 /// A reason why a replica should not lead. Later variants are more severe.

@@ -173,10 +173,7 @@ impl Replica {
             Event::Found(addresses) => self.peers.handle_found_addresses(addresses, base.facts()),
             Event::Done(done, due) => self.handle_progress(done, due),
             Event::WorkerAvailable(result) => health.set_missing_worker(result.err(), base.now()),
-            Event::CallCrashed(number) => {
-                let recovery = health.handle_worker_crash(number, base.facts(), actions);
-                self.perform(recovery);
-            }
+            Event::CallCrashed(number) => self.handle_call_crash(number),
             Event::Snapshot(id, result) => {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
@@ -184,6 +181,7 @@ impl Replica {
             Event::Changes(number, saved) => {
                 snapshots.handle_changes(number, saved, &mut base.capturing(actions));
             }
+            Event::CheckpointCrashed(number) => self.handle_checkpoint_crash(number),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
             Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),
@@ -326,6 +324,7 @@ impl Replica {
                 self.handle_migration(from, (id, Stage::Background), result);
             }
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
+            PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
                 let epoch = (recovery_epoch, fork);
                 let recovery =
@@ -370,6 +369,12 @@ impl Replica {
                 }
             }
         }
+    }
+
+    fn handle_call_crash(&mut self, number: u64) {
+        let recovery =
+            self.health.handle_worker_crash(number, self.base.facts(), &mut self.actions);
+        self.perform(recovery);
     }
 
     fn handle_restored(&mut self, result: Result<(), ExternalError>) {
@@ -430,6 +435,7 @@ impl Replica {
     fn tick_member(&mut self) {
         if self.base.clock.is_every(CHECK_TICKS) {
             self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);
+            self.snapshots.ask_or_skip(self.base.facts(), &mut self.actions);
             self.snapshots.renew_checkpoint(&self.base.capturing(&mut self.actions));
             self.snapshots.report_digest(self.base.facts(), &mut self.actions);
             self.advance_upgrade();

@@ -228,6 +228,11 @@ impl RequestList {
         })
     }
 
+    /// Whether there is a checkpoint with that number.
+    pub(super) fn has_checkpoint(&self, number: u64) -> bool {
+        self.all.contains(&ToWorker::SaveChanges(number))
+    }
+
     /// Returns the last call before the request for that state.
     pub(super) fn last_call_before_state(&self, id: SnapshotId) -> Option<u64> {
         let at = self.state_request(id)?;

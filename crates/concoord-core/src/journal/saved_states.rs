@@ -31,14 +31,12 @@ impl Journal {
         if self.progress.is_invalid {
             return None;
         }
-        // A repeated checkpoint also says nothing about the crashes at a later one.
         if self.checkpoints.is_reported(number) {
             if let SavedChanges::Complete(_, changes) = saved {
                 self.progress.carried.merge(changes);
             }
             return None;
         }
-        self.crashes = 0;
         if let SavedChanges::Complete(_, changes) = &mut saved {
             let own = std::mem::replace(changes, std::mem::take(&mut self.progress.carried));
             changes.merge(own);
@@ -71,7 +69,6 @@ impl Journal {
     ) -> Option<Event> {
         // The state may have been restored since. Then nobody needs this one.
         self.requests.sent_state_request(id)?;
-        self.crashes = 0;
         self.end_state(id, result)
     }
 

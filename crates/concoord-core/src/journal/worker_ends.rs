@@ -6,31 +6,28 @@ use super::Journal;
 use super::progress::{Awaited, Progress};
 use crate::replica::{Event, SavedChanges};
 
-/// Number of successive crashes while saving or restoring a state, after which this has failed.
-const CRASHES_MAX: u32 = 2;
+/// Work on the whole state, at which a worker may crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StateWork {
+    Restore,
+    Checkpoint(u64),
+    /// A checkpoint of version 1.
+    Reload(SnapshotId),
+    Snapshot(SnapshotId),
+}
 
 impl Journal {
     /// Handles the end of the worker, whether it crashed or was killed. Returns an event for the
-    /// core if there is one. The next worker starts from the saved state.
+    /// replica if there is one. The next worker starts from the saved state.
     pub fn worker_ended(&mut self) -> Option<Event> {
+        let work = self.state_work();
         let progress = std::mem::take(&mut self.progress);
-        let unfinished_snapshot = self.requests.unfinished_snapshot();
-        // A forked process may hang at one, and keep the worker from beginning the next.
-        let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
-        let checkpoint = match progress.awaited.front() {
-            Some(Awaited::Checkpointed(id)) => {
-                self.checkpoint_of(*id).map(|it| it.min(forked.unwrap_or(it)))
-            }
-            Some(Awaited::Restored | Awaited::Calls { .. }) => None,
-            None => forked,
-        };
         self.requests.rewind();
         self.record.borrow_mut().worker_ended();
         if progress.is_invalid || self.failed {
             return None;
         }
-        let awaited = progress.awaited.front().copied();
-        if let Some(Awaited::Calls { first, last, alone, .. }) = awaited {
+        if let Some(&Awaited::Calls { first, last, alone, .. }) = progress.awaited.front() {
             // `None` if the journal no longer has the call, because a state was restored since.
             let suspect = self.requests.first_call(&(first..=last))?;
             if alone && self.last_strike == Some(suspect) {
@@ -38,29 +35,57 @@ impl Journal {
                 self.failed = matches!(event, Some(Event::CallCrashed(_)));
                 return event;
             }
+            self.last_strike = Some(suspect);
             self.add_suspects(suspect, &progress);
             return None;
         }
-        if awaited.is_none() && unfinished_snapshot.is_none() && checkpoint.is_none() {
+        let work = work?;
+        let is_repeated = self.crashed_work.replace(work) == Some(work);
+        // The worker may have been further than its answers. A suspect waits for those, so the next
+        // crash shows the cause.
+        let later_call = progress.awaited.iter().find_map(|awaited| {
+            let &Awaited::Calls { first, last, .. } = awaited else { return None };
+            self.requests.first_call(&(first..=last))
+        });
+        if let Some(suspect) = later_call {
+            self.add_suspects(suspect, &progress);
             return None;
         }
-        self.crashes += 1;
-        if self.crashes < CRASHES_MAX {
-            return None;
+        if is_repeated { self.blame_work(work) } else { None }
+    }
+
+    /// Returns what the worker does with its state, unless it owes the result of an earlier call.
+    fn state_work(&self) -> Option<StateWork> {
+        // A forked process may hang at one, and keep the worker from beginning the next.
+        let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
+        match self.progress.awaited.front() {
+            Some(Awaited::Calls { .. }) => None,
+            Some(Awaited::Restored) => Some(StateWork::Restore),
+            Some(&Awaited::Checkpointed(id)) => Some(match self.checkpoint_of(id) {
+                Some(number) => StateWork::Checkpoint(number.min(forked.unwrap_or(number))),
+                None => StateWork::Reload(id),
+            }),
+            None => forked
+                .map(StateWork::Checkpoint)
+                .or_else(|| self.requests.unfinished_snapshot().map(StateWork::Snapshot)),
         }
-        if let Some(number) = checkpoint {
-            return self.give_up_checkpoint(number);
-        }
-        let reason = match awaited {
-            Some(Awaited::Restored) if !self.is_restoring => return None,
-            Some(Awaited::Restored) => "the worker crashes when it restores the state",
-            // Without the checkpoint, sets would iterate differently from those of other replicas.
-            Some(_) => "the worker crashes at a checkpoint of its state",
-            None => {
-                self.crashes = 0;
-                let reason = "the worker crashes when it saves its state".into();
-                return self.end_state(unfinished_snapshot?, Err(reason));
+    }
+
+    /// Handles work that is known to crash workers.
+    fn blame_work(&mut self, work: StateWork) -> Option<Event> {
+        let reason = match work {
+            StateWork::Snapshot(id) => {
+                return self
+                    .end_state(id, Err("the worker crashes when it saves its state".into()));
             }
+            // Without it, sets would iterate differently from those of replicas that complete it.
+            StateWork::Checkpoint(number) => {
+                self.failed = true;
+                return Some(Event::CheckpointCrashed(number));
+            }
+            StateWork::Restore if !self.is_restoring => return None,
+            StateWork::Restore => "the worker crashes when it restores the state",
+            StateWork::Reload(_) => "the worker crashes at a checkpoint of its state",
         };
         self.is_restoring = false;
         self.failed = true;
@@ -71,7 +96,6 @@ impl Journal {
     ///
     /// Earlier suspects remain: this crash may have had another cause than the one before.
     fn add_suspects(&mut self, first: u64, progress: &Progress) {
-        self.last_strike = Some(first);
         let mut last = first;
         for awaited in &progress.awaited {
             if let Awaited::Calls { last: of_request, .. } = awaited {
@@ -96,8 +120,10 @@ impl Journal {
     }
 
     /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
-    fn give_up_checkpoint(&mut self, number: u64) -> Option<Event> {
-        self.crashes = 0;
+    pub(super) fn skip_checkpoint(&mut self, number: u64) -> Option<Event> {
+        self.failed = false;
+        // A skipped call may have let another worker start.
+        self.progress.is_invalid |= self.checkpoint_of(SnapshotId::Core(number)).is_some();
         self.requests.remove_state(SnapshotId::Core(number));
         let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());
         (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))

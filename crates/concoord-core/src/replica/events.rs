@@ -143,6 +143,9 @@ pub enum Event {
     SetsFound(SnapshotId),
     /// The worker has ended its part of the checkpoint with this number. These come in order.
     Changes(u64, SavedChanges),
+    /// The checkpoint with this number has crashed the worker twice. The worker waits for
+    /// [`WorkerAction::Skip`], or for another state.
+    CheckpointCrashed(u64),
     /// So many hosted objects have changed that the next checkpoint is due.
     CheckpointDue,
     /// The store has the checkpoint of [`StoreAction::Commit`], which has this index and term.
@@ -298,7 +301,7 @@ pub enum WorkerAction {
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
-    /// for it.
+    /// for it. The number may also be that of [`Event::CheckpointCrashed`]: that checkpoint fails.
     Skip(u64),
     Code(CodeAction),
 }

@@ -31,6 +31,7 @@
 //! - `version1_fallback.txt`: no new block can be committed
 
 mod checkpoints;
+mod crashed_checkpoint;
 mod digests;
 mod recipients;
 mod usage;
@@ -46,6 +47,7 @@ use concoord_store::Summaries;
 use tracing::Level;
 
 use self::checkpoints::Checkpoints;
+use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
 use self::recipients::Backup;
 use self::usage::UsageMeter;
@@ -85,6 +87,9 @@ pub(crate) struct Snapshots {
     /// Whether the store is opening a view.
     is_opening: bool,
     failure: Option<Failure>,
+    /// The index of the last checkpoint that has failed, or crashed the worker.
+    failed_index: u64,
+    crashed: Option<CrashedCheckpoint>,
     witness_log: WitnessLog,
 }
 
@@ -172,6 +177,7 @@ impl Snapshots {
             self.summaries = view.summaries();
         }
         (self.preferred_index, self.required_index, self.failure) = (0, 0, None);
+        (self.failed_index, self.crashed) = (0, None);
         self.keep_log(parts);
     }
 
@@ -266,6 +272,8 @@ impl Snapshots {
         saved: SavedChanges,
         parts: &mut Capturing<'_>,
     ) {
+        // A worker has passed it after all: a call was skipped, or the code has changed.
+        self.crashed.take_if(|crashed| crashed.number <= number);
         match saved {
             SavedChanges::Complete(tables, changes) => {
                 self.set_failure(None, parts);
@@ -276,6 +284,7 @@ impl Snapshots {
                 self.checkpoints.want(parts.machine.state().last_checkpoint);
             }
             SavedChanges::Failed(reason) => {
+                self.failed_index = self.checkpoints.index_of(number).unwrap_or_default();
                 self.checkpoints.abandon(number);
                 self.set_failure(Some(&reason), parts);
                 self.refuse_backups(&reason, parts);

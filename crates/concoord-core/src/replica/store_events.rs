@@ -6,6 +6,7 @@ use tracing::Level;
 
 use super::Replica;
 use crate::error::FatalError;
+use crate::peer::CheckpointMessage;
 use crate::replica::base::{Phase, RejoinReason};
 
 impl Replica {
@@ -21,6 +22,22 @@ impl Replica {
     pub(super) fn handle_store_digest(&mut self, of: ReplicaId, at: (u64, u64), digest: u64) {
         if self.snapshots.handle_digest(of, (at, digest), self.base.facts(), &mut self.actions) {
             self.discard_store(RejoinReason::StoreDiffers);
+        }
+    }
+
+    pub(super) fn handle_checkpoint_crash(&mut self, number: u64) {
+        self.snapshots.handle_crash(number, self.base.facts(), &mut self.actions);
+    }
+
+    /// Copies the state if that member has completed a checkpoint that crashes the worker here.
+    pub(super) fn handle_checkpoint_message(
+        &mut self,
+        from: ReplicaId,
+        message: CheckpointMessage,
+    ) {
+        let Self { base, actions, snapshots, .. } = self;
+        if snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
+            self.rejoin(RejoinReason::CheckpointRanElsewhere);
         }
     }
 

@@ -136,16 +136,42 @@ fn checkpoint_that_only_a_later_worker_has_completed_is_no_start_for_the_next_on
 }
 
 #[test]
-fn checkpoint_at_which_two_workers_crash_fails_and_calls_continue() {
+fn checkpoint_at_which_two_workers_crash_stops_calls_until_it_is_skipped() {
     let mut journal = at_checkpoint();
     assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
-    assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3"]);
+    assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)"]);
     answer(&mut journal, done(1));
-    assert!(matches!(journal.worker_ended(), Some(Event::Changes(2, SavedChanges::Failed(_)))));
+    assert!(matches!(journal.worker_ended(), Some(Event::CheckpointCrashed(2))));
+    assert_eq!(send(&mut journal), 0);
+    let skipped = journal.add(WorkerAction::Skip(2));
+    assert!(matches!(skipped, Some(Event::Changes(2, SavedChanges::Failed(_)))));
     assert!(matches!(journal.checkpoints().failure, Some((2, _))));
-    assert_eq!(sent(&mut journal), ["call 1", "call 3"]);
+    assert_eq!(sent(&mut journal), ["call 1"]);
     answer(&mut journal, done(1));
+    assert_eq!(sent(&mut journal), ["call 3"]);
     assert!(matches!(answer(&mut journal, done(3)), Some(Event::Done(..))));
+}
+
+/// A worker collects its answers, and loses them when it crashes.
+#[test]
+fn call_that_crashes_workers_is_not_blamed_on_the_checkpoint_or_the_restore_before_it() {
+    let checkpointed = FromWorker::Checkpointed(SnapshotId::Core(1), Ok(()));
+    for (work, ended) in [
+        (WorkerAction::SaveChanges(1), checkpointed),
+        (WorkerAction::Open(Tables::new()), FromWorker::Restored(Ok(()))),
+    ] {
+        let mut journal = Journal::new(MINUTE, MINUTE);
+        journal.add(work);
+        journal.add(apply(2));
+        assert_eq!(send(&mut journal), 2);
+        for _ in 0..2 {
+            assert!(journal.worker_ended().is_none());
+            assert_eq!(send(&mut journal), 1, "the call waits for the answer");
+            answer(&mut journal, ended.clone());
+            assert_eq!(sent(&mut journal), ["call 2"]);
+        }
+        assert!(matches!(journal.worker_ended(), Some(Event::CallCrashed(2))));
+    }
 }
 
 #[test]
@@ -160,7 +186,7 @@ fn crashes_at_a_checkpoint_are_counted_although_an_earlier_one_is_repeated() {
     answer(&mut journal, done(1));
     end(&mut journal, 2, failed());
     answer(&mut journal, done(3));
-    assert!(matches!(journal.worker_ended(), Some(Event::Changes(4, SavedChanges::Failed(_)))));
+    assert!(matches!(journal.worker_ended(), Some(Event::CheckpointCrashed(4))));
 }
 
 #[test]

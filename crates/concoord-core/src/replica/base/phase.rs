@@ -59,6 +59,8 @@ pub(crate) enum RejoinReason {
     RanSkippedCall,
     /// A call crashes the worker here that has run elsewhere.
     CallRanElsewhere,
+    /// A checkpoint crashes the worker here that is complete elsewhere.
+    CheckpointRanElsewhere,
     /// No worker can be started here.
     NoWorker,
     /// The store does not contain what was written.
@@ -75,6 +77,9 @@ impl fmt::Display for RejoinReason {
             }
             Self::CallRanElsewhere => {
                 "a call crashed here that ran elsewhere; joining again to install their state"
+            }
+            Self::CheckpointRanElsewhere => {
+                "a checkpoint crashed here that ran elsewhere; joining again to install their state"
             }
             Self::StoreDamaged => "this replica copies the state from the others",
             Self::StoreDiffers => {

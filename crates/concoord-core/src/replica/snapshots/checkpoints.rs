@@ -34,8 +34,9 @@
 //!
 //! - The replica crashes: it starts from the last stored checkpoint, and applies the log after it.
 //! - The worker crashes: a new one starts from its last complete checkpoint, once that is stored.
-//! - An object can't be encoded, or workers crash at it: the checkpoint is incomplete, and the log
-//!   stays. If that happens on one replica only, its sets may differ. The divergence check finds that.
+//! - An object can't be encoded: the checkpoint is incomplete, and the log stays. The worker still
+//!   loads all other objects again.
+//! - Workers crash at a checkpoint: `crashed_checkpoint` decides whether to continue without it.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
 //!   replica takes no further calls.
 
@@ -66,6 +67,8 @@ pub(super) struct Checkpoints {
     open: VecDeque<Open>,
     /// The state machine's changes of incomplete ones.
     carried: Changes,
+    /// The index of the last incomplete one.
+    abandoned: Option<u64>,
     /// The complete ones that wait for the store, merged.
     ready: Option<Complete>,
     writing: Writing,
@@ -192,7 +195,20 @@ impl Checkpoints {
     pub(super) fn abandon(&mut self, number: u64) {
         while let Some(open) = self.take_open(number) {
             self.carried.merge(open.changes);
+            self.abandoned = Some(open.index);
         }
+    }
+
+    /// Returns the index of the checkpoint with that number. The last incomplete one stands for all
+    /// that the worker has ended.
+    pub(super) fn index_of(&self, number: u64) -> Option<u64> {
+        let open = self.open.iter().find(|open| open.number == number);
+        open.map(|open| open.index).or(self.abandoned)
+    }
+
+    /// Whether the checkpoint at that index, or a later one, is complete.
+    pub(super) fn has_completed(&self, index: u64) -> bool {
+        self.indexes().rev().nth(self.open.len()).is_some_and(|last| last >= index)
     }
 
     /// Completes the checkpoint with that number by the tables and the changes of the worker.

@@ -72,6 +72,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         PeerMessage::StoreDigest((index, _), digest) => {
             format!("StoreDigest {:04x} at {index}", digest & 0xffff)
         }
+        PeerMessage::Checkpoint(message) => format!("Checkpoint {message:?}"),
         PeerMessage::Prepared(_, Ok(())) => "Prepared".into(),
         PeerMessage::Prepared(_, Err(reason)) => format!("Prepared, failed: {reason}"),
         PeerMessage::Unhealthy(problem) => format!("Unhealthy {problem:?}"),

@@ -353,6 +353,8 @@ fn checkpoint_after_one_that_crashed_the_workers_has_all_changes() {
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
         hosted.worker.request(WorkerAction::SaveChanges(2));
+        assert!(matches!(hosted.event().await, Event::CheckpointCrashed(2)));
+        hosted.worker.request(WorkerAction::Skip(2));
         assert!(matches!(hosted.event().await, Event::Changes(2, SavedChanges::Failed(_))));
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
