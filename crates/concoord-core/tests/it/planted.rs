@@ -338,7 +338,9 @@ fn a_store_that_is_used_before_it_has_its_snapshot_is_found() {
 
 #[test]
 fn a_pause_without_a_checkpoint_is_found() {
-    is_found("pause-without-checkpoint", &["the draft lacks changes"], upgrades);
+    // The switch may also overtake the last steps of the old worker.
+    let by = ["the draft lacks changes", CALL_UNANSWERED];
+    is_found("pause-without-checkpoint", &by, upgrades);
 }
 
 #[test]
@@ -350,4 +352,15 @@ fn an_outdated_backup_is_found() {
 fn a_lost_write_that_is_loaded_is_found() {
     let by = [REPLICAS_DIFFER, LOST_WRITE, APPLIED_TWICE, STALE_READ];
     is_found("loaded-table-unchecked", &by, damaged_store);
+}
+
+#[test]
+fn a_new_worker_that_does_not_wait_for_the_store_is_found() {
+    let by = [REPLICAS_DIFFER, FALSE_DIVERGENCE, LOST_WRITE, "are not its objects"];
+    is_found("store-not-awaited", &by, hosted_faults);
+}
+
+#[test]
+fn dropped_changes_of_a_repeated_checkpoint_are_found() {
+    is_found("repeated-changes-dropped", &[STORES_DIFFER, "are not its objects"], hosted_faults);
 }

@@ -112,7 +112,7 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
 }
 
-/// Lets some clusters stay at version 1, some raise it, and some workers fail at checkpoints.
+/// Lets some clusters stay at version 1, some raise it, and some workers crash or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
     match world.random.below(6) {
         0 => world.release = OLD,
@@ -120,6 +120,7 @@ pub(crate) fn vary_checkpoints(world: &mut World) {
         _ => {}
     }
     world.failed_checkpoints_percent = [0, 5, 20][world.random.below(3) as usize];
+    world.workers_crash = world.random.chance(70);
 }
 
 /// Starts the first replica, then the others, and waits until all serve.
@@ -174,7 +175,7 @@ pub(crate) fn apply_faults(world: &mut World, count: Range<u64>, fault: impl Fn(
 /// Ends all faults, lets all replicas recover, and checks the history of the clients.
 pub(crate) fn recover_and_check(world: &mut World) {
     world.heal();
-    world.failed_checkpoints_percent = 0;
+    (world.failed_checkpoints_percent, world.workers_crash) = (0, false);
     world.run_until(90 * SECOND, World::are_clients_done);
     assert!(world.are_clients_done(), "every call is answered in the end\n{}", world.dump());
     world.run_for(2 * SECOND);
@@ -214,10 +215,20 @@ pub(crate) fn survive_faults(seed: u64) -> World {
     world
 }
 
-/// The same with an object in a worker, which takes time.
+/// Additional events with workers.
+const HOSTED: [&str; 6] = [
+    "block reloaded",
+    "checkpoint incomplete",
+    "version raised",
+    "worker crashed",
+    "worker crashed during a checkpoint",
+    "worker crashed while it repeated steps",
+];
+
+/// The same with an object in a worker, which takes time and may crash.
 #[test]
 fn calls_of_a_hosted_object_survive_faults() {
-    let expected = all(&[&ALWAYS, &["block reloaded", "checkpoint incomplete", "version raised"]]);
+    let expected = all(&[&ALWAYS, &HOSTED]);
     for_seeds("calls_of_a_hosted_object_survive_faults", &expected, hosted_faults);
 }
 

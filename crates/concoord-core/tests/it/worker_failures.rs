@@ -88,6 +88,46 @@ fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
     }
 }
 
+/// Starts replicas whose workers have sets. The simulation compares their order after each call.
+fn with_sets(seed: u64, replicas: usize) -> World {
+    let mut world = World::new(seed);
+    (world.hosted, world.has_sets, world.durable) = (true, true, seed.is_multiple_of(2));
+    cluster(&mut world, replicas);
+    world
+}
+
+#[test]
+fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
+    for seed in 0..8 {
+        let mut world = with_sets(seed, 2 + seed as usize / 4);
+        let lost = if seed % 4 < 2 { world.leader() } else { world.follower() };
+        let before = world.id(lost);
+        world.crash_at_checkpoints = [lost].into();
+        world.add_client(100);
+        world.wait_for(30 * SECOND, |world| world.id(lost) != before);
+        world.crash_at_checkpoints.clear();
+        world.wait_for(30 * SECOND, World::is_complete);
+        recover_and_check(&mut world);
+    }
+}
+
+#[test]
+fn calls_continue_if_all_workers_crash_at_checkpoints() {
+    for seed in 0..6 {
+        let replicas = 1 + seed as usize / 2;
+        let mut world = with_sets(seed, replicas);
+        world.run_for(SECOND);
+        let (view, _) = world.view().unwrap();
+        world.crash_at_checkpoints = (0..replicas).collect();
+        world.add_client(50);
+        world.wait_for(30 * SECOND, World::are_clients_done);
+        assert!(world.notes.iter().any(|(_, _, text)| text.contains("crashed the worker twice")));
+        assert_eq!(world.view().unwrap().0, view);
+        world.crash_at_checkpoints.clear();
+        recover_and_check(&mut world);
+    }
+}
+
 /// Every commit needs both members. A member that has no room for more calls leaves, and the other
 /// one continues.
 #[test]

@@ -14,7 +14,7 @@ mod migrations;
 mod network;
 mod nodes;
 pub(crate) mod stores;
-mod worker_checkpoints;
+mod worker_process;
 mod workers;
 
 use std::cmp::Reverse;
@@ -160,6 +160,10 @@ pub(crate) struct World {
     pub(crate) witnesses: BTreeSet<usize>,
     /// Nodes whose worker crashes when a negative item is appended.
     pub(crate) crash_on_poison: BTreeSet<usize>,
+    /// Nodes whose worker crashes at each checkpoint.
+    pub(crate) crash_at_checkpoints: BTreeSet<usize>,
+    /// Whether workers also crash at random moments.
+    pub(crate) workers_crash: bool,
     /// How many appends the worker of a node still has to skip. Each one makes its object diverge.
     appends_to_skip: BTreeMap<usize, u64>,
     /// Whether any object has diverged in this run.
@@ -245,6 +249,8 @@ impl World {
             has_run_poison: false,
             witnesses: BTreeSet::new(),
             crash_on_poison: BTreeSet::new(),
+            crash_at_checkpoints: BTreeSet::new(),
+            workers_crash: false,
             appends_to_skip: BTreeMap::new(),
             has_diverged: false,
             in_memory: BTreeSet::new(),

@@ -1,5 +1,5 @@
-//! Upgrades in the simulated workers. A migration appends the number of its version to the list. So
-//! the history shows whether it ran once, and at which position.
+//! A model of the server's switch between workers. A migration appends the number of its version to
+//! the list. So the history shows whether it ran once, and at which position.
 //!
 //! From version 2 on, it copies the stored records into a draft, as the server does.
 
@@ -9,15 +9,15 @@ use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::message::HostedStep;
 use concoord_store::{Follower, NamedChanges, StoreError, Table};
 
-use super::hosted_objects::{StoredTable, TABLE};
-use super::{SimEvent, TICK, Time, World};
+use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
+use super::{Time, World};
 use crate::history::VERSIONS;
 use crate::list::{LIST, version};
 
 /// The code of a worker.
 #[derive(Default)]
 pub(super) struct Versions {
-    pub(super) current: i64,
+    current: i64,
     /// The classes of that version; `None` for those that the replica was started with.
     classes: Option<Vec<String>>,
     next: Option<NextWorker>,
@@ -36,10 +36,6 @@ impl Versions {
         assert!(step.object().is_none_or(|object| has(&object.class)), "{step:?}");
         assert!(!matches!(step, HostedStep::RemoveClass(class) if has(class)), "{step:?}");
     }
-
-    pub(super) fn cancel_migration(&mut self) {
-        self.next = None;
-    }
 }
 
 /// The worker with the new code.
@@ -50,8 +46,10 @@ struct NextWorker {
     busy_until: Time,
     /// The checkpoint that the store must have before the stage ends.
     checkpoint: u64,
-    /// The list when the pause began.
-    paused_list: Option<Vec<i64>>,
+    /// Whether the objects no longer change.
+    is_paused: bool,
+    /// The exported objects, in version 1.
+    block: Option<Bytes>,
     /// The copy of the table, and the keys that were written since; `None` in version 1.
     draft: Option<(Table, Follower)>,
     is_committed: bool,
@@ -86,62 +84,108 @@ impl NextWorker {
 }
 
 impl World {
-    pub(super) fn change_code(&mut self, node: usize, action: CodeAction) {
-        let slot = &mut self.nodes[node];
-        match action {
-            CodeAction::Load(code, _) => {
-                slot.worker.versions = Versions::of(&code);
-                self.open_objects(node, Table::default());
-                self.nodes[node].worker.iteration_order = 0;
-                self.record("code loaded");
-                self.post(node, Event::Restored(Ok(())));
-            }
-            CodeAction::Migrate(migration) => {
-                self.begin_migration(node, migration, Stage::Background);
-            }
-            CodeAction::Prepare(migration) => {
-                self.begin_migration(node, migration, Stage::Block);
-                self.pause_objects(node);
-            }
-            CodeAction::Finish => self.pause_objects(node),
-            CodeAction::Abort => slot.worker.versions.next = None,
-            CodeAction::Commit(code) => {
-                let next =
-                    slot.worker.versions.next.as_mut().expect("a commit follows a migration");
-                next.is_committed = true;
-                if next.stage == Stage::Prepared {
-                    self.switch_worker(node, &code);
-                } else {
-                    slot.worker.requests.push_front(WorkerAction::Code(CodeAction::Commit(code)));
-                    slot.worker.working = true;
-                    let again = SimEvent::Work(node, slot.incarnation);
-                    return self.schedule(self.now + TICK, again);
+    /// Puts a request of the replica into the queue, as the server does.
+    pub(super) fn enqueue_for_worker(&mut self, node: usize, action: WorkerAction) {
+        let worker = &mut self.nodes[node].worker;
+        let is_waiting = |number: u64| {
+            worker.waiting.iter().any(|action| {
+                matches!(action, WorkerAction::Apply { calls, .. } if calls.iter().any(|it| it.number == number))
+            })
+        };
+        match &action {
+            WorkerAction::Code(CodeAction::Load(..))
+            | WorkerAction::Restore(_)
+            | WorkerAction::Open(_) => self.cancel_requests(node, &action),
+            WorkerAction::Stored(_) => {}
+            WorkerAction::Skip(number) if !is_waiting(*number) => {}
+            _ => return worker.waiting.push_back(action),
+        }
+        self.nodes[node].worker.waiting.push_front(action);
+    }
+
+    /// Cancels all but the reads, for a request that replaces the objects.
+    fn cancel_requests(&mut self, node: usize, by: &WorkerAction) {
+        let worker = &mut self.nodes[node].worker;
+        (worker.versions.next, worker.is_broken) = (None, false);
+        worker.backlog.clear();
+        let committed = worker.waiting.iter().rev().find_map(|action| match action {
+            WorkerAction::Code(CodeAction::Commit(code)) => Some(Versions::of(code)),
+            _ => None,
+        });
+        worker.waiting.retain(|action| matches!(action, WorkerAction::Read { .. }));
+        let mut table = committed.is_some().then(Table::default);
+        if let Some(committed) = committed {
+            worker.versions = committed;
+        }
+        if let WorkerAction::Open(tables) = by {
+            table = Some(tables.get(TABLE).cloned().unwrap_or_default());
+        }
+        if let Some(table) = table {
+            self.replace_worker(node, table);
+        }
+    }
+
+    /// Starts another journal, which takes over the unanswered reads.
+    fn replace_worker(&mut self, node: usize, table: Table) {
+        let journal = &mut self.nodes[node].worker.journal;
+        for read in std::mem::take(journal).reads() {
+            journal.add(read);
+        }
+        self.start_process(node, table);
+    }
+
+    /// Performs the waiting requests, up to a commit whose migration has not ended.
+    pub(super) fn pass_waiting(&mut self, node: usize) {
+        while let Some(action) = self.nodes[node].worker.waiting.pop_front() {
+            let worker = &mut self.nodes[node].worker;
+            let WorkerAction::Code(change) = &action else {
+                let event = worker.journal.add(action);
+                self.deliver_from_journal(node, event);
+                continue;
+            };
+            match change {
+                CodeAction::Load(code, _) => {
+                    (worker.versions, worker.is_loading) = (Versions::of(code), true);
+                    self.replace_worker(node, Table::default());
+                    self.record("code loaded");
+                }
+                CodeAction::Migrate(it) => self.begin_migration(node, it, Stage::Background),
+                CodeAction::Prepare(it) => self.begin_migration(node, it, Stage::Block),
+                CodeAction::Finish => {
+                    let next = worker.versions.next.as_mut().expect("it follows a migration");
+                    next.is_paused = true;
+                    next.checkpoint = worker.journal.checkpoints().requested;
+                }
+                CodeAction::Abort => worker.versions.next = None,
+                CodeAction::Commit(code) => {
+                    let next = worker.versions.next.as_mut().expect("it follows a migration");
+                    next.is_committed = true;
+                    if next.stage != Stage::Prepared {
+                        return worker.waiting.push_front(action);
+                    }
+                    self.switch_worker(node, code);
                 }
             }
         }
-        self.wake_worker(node);
     }
 
-    fn begin_migration(&mut self, node: usize, migration: Migration, stage: Stage) {
+    fn begin_migration(&mut self, node: usize, migration: &Migration, stage: Stage) {
         let busy_until = self.now + self.migration_time();
         let worker = &mut self.nodes[node].worker;
+        if stage == Stage::Block {
+            worker.journal.export(None);
+        }
         worker.versions.next = Some(NextWorker {
-            migration,
+            migration: migration.clone(),
             stage,
             busy_until,
-            checkpoint: worker.checkpoints.answered,
-            paused_list: None,
+            checkpoint: worker.journal.checkpoints().requested,
+            is_paused: false,
+            block: None,
             draft: None,
             is_committed: false,
         });
         self.record("migration started");
-    }
-
-    fn pause_objects(&mut self, node: usize) {
-        let slot = &mut self.nodes[node];
-        let next = slot.worker.versions.next.as_mut().expect("the pause follows a migration");
-        next.paused_list = Some(slot.list.lock().unwrap().clone());
-        next.checkpoint = slot.worker.checkpoints.answered;
     }
 
     fn migration_time(&mut self) -> Time {
@@ -153,25 +197,33 @@ impl World {
     /// begins again.
     pub(super) fn advance_migration(&mut self, node: usize) {
         let worker = &mut self.nodes[node].worker;
-        let Some(mut next) = worker.versions.next.take_if(|next| match next.stage {
-            Stage::Prepared => false,
-            Stage::Pause if next.paused_list.is_none() => false,
-            _ => next.busy_until <= self.now,
+        let Some(mut next) = worker.versions.next.take_if(|next| {
+            let may_end = match next.stage {
+                Stage::Background => true,
+                Stage::Pause => next.is_paused,
+                Stage::Block => {
+                    let exported = worker.journal.take_exported().map(Result::unwrap);
+                    next.block = next.block.take().or(exported);
+                    next.block.is_some()
+                }
+                Stage::Prepared => false,
+            };
+            may_end && next.busy_until <= self.now
         }) else {
             return;
         };
-        let checkpoints = worker.checkpoints;
+        let checkpoints = worker.journal.checkpoints();
         if checkpoints.stored < next.checkpoint {
+            let has_failed = checkpoints.failure.as_ref().is_some_and(|it| it.0 >= next.checkpoint);
             // After the commit, no further checkpoint reaches the old worker.
-            let is_lost = checkpoints.has_failed || next.is_committed;
-            if is_lost && checkpoints.complete < next.checkpoint {
+            if has_failed || next.is_committed && checkpoints.needs_another(next.checkpoint) {
                 self.fail_migration(node, &mut next);
             }
         } else if self.random.chance(self.failed_migrations_percent) {
             self.fail_migration(node, &mut next);
         } else {
             if next.stage != Stage::Block {
-                next.catch_up(worker.objects.records.source()).unwrap();
+                next.catch_up(worker.process.objects.records.source()).unwrap();
             }
             let id = next.migration.id;
             if next.stage == Stage::Background {
@@ -183,6 +235,7 @@ impl World {
             }
         }
         self.nodes[node].worker.versions.next = Some(next);
+        self.feed_worker(node);
     }
 
     fn fail_migration(&mut self, node: usize, next: &mut NextWorker) {
@@ -200,27 +253,31 @@ impl World {
     }
 
     fn switch_worker(&mut self, node: usize, code: &Code) {
-        let versions = &mut self.nodes[node].worker.versions;
-        let next = std::mem::replace(versions, Versions::of(code)).next.unwrap();
-        let list = std::sync::Arc::clone(&self.nodes[node].list);
-        let paused = next.paused_list.expect("a commit follows the pause");
-        assert_eq!(paused, *list.lock().unwrap(), "the objects changed during the upgrade");
-        if let Some((draft, _)) = next.draft {
-            self.open_objects(node, draft);
-            assert_eq!(paused, *list.lock().unwrap(), "the draft lacks changes");
+        let (store, slot) = (self.store(node), &mut self.nodes[node]);
+        let next = std::mem::replace(&mut slot.worker.versions, Versions::of(code)).next.unwrap();
+        let table = next.draft.map(|(draft, _)| draft).unwrap_or_default();
+        let mut objects = HostedObjects::new(store.clone(), table.clone());
+        let mut list;
+        (list, objects.names) = objects.read().unwrap();
+        if let Some(block) = &next.block {
+            list = objects.restore(block);
         }
-        let worker = &mut self.nodes[node].worker;
-        list.lock().unwrap().push(worker.versions.current);
-        worker.objects.appended(&list.lock().unwrap(), 0);
-        for (old, new) in &next.migration.changes.renamed {
-            worker.objects.move_class(old, Some(new));
-        }
-        self.reload_sets(node);
-        self.post(node, Event::WorkerAvailable(Ok(())));
-    }
+        let is_known = slot.worker.has_caught_up();
+        assert!(!is_known || list == *slot.list.lock().unwrap(), "the draft lacks changes");
 
-    fn post(&mut self, node: usize, event: Event) {
-        self.schedule(self.now, SimEvent::Input(node, self.nodes[node].incarnation, event));
+        list.push(version(code));
+        objects.appended(&list, 0);
+        for (old, new) in &next.migration.changes.renamed {
+            objects.move_class(old, Some(new));
+        }
+        self.replace_worker(node, table);
+        let block = next.block.map(|_| objects.block(&list));
+        match &block {
+            Some(block) => self.restore_block(node, block),
+            None => store.write_drafts(&objects.tables(), objects.records.changes()).unwrap(),
+        }
+        self.nodes[node].worker.journal.start_from(block);
+        self.post(node, Event::WorkerAvailable(Ok(())));
     }
 
     /// Checks that the worker runs the version whose migration was the last one in its list.

@@ -1,93 +1,68 @@
-//! Simulated workers that host the list. They take time, and some calls crash them.
+//! The worker of each node: the real journal, and a model of the server's supervisor around it.
 
-use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use concoord_core::object::{Context, Object, Reply, Step};
-use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_protocol::call::{CallId, Outcome, Refusal};
+use bytes::BytesMut;
+use concoord_core::journal::{Journal, NextMessage};
+use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
-use concoord_protocol::value::{Arguments, Value};
-use concoord_protocol::version::Version;
+use concoord_protocol::message::{ToWorker, read_message, take_frame};
 use concoord_store::{Store, Table};
 
-use super::hosted_objects::{HostedObjects, TABLE, name_of};
+use super::hosted_objects::HostedObjects;
 use super::migrations::Versions;
-use super::worker_checkpoints::CheckpointProgress;
-use super::{SimEvent, World};
-use crate::list::List;
+use super::worker_process::{WorkerAnswer, WorkerProcess};
+use super::{SimEvent, Time, World};
 
-/// The number of the first call that a worker receives.
-const FIRST_CALL: u64 = 1;
+/// The socket to a process takes so many requests.
+const SOCKET_REQUESTS: usize = 8;
 
-/// The process that hosts the list, if the replica does not host it itself.
+/// Hosts the list, if the replica does not do so itself.
 #[derive(Default)]
 pub(super) struct Worker {
-    pub(super) requests: VecDeque<WorkerAction>,
-    pub(super) working: bool,
-    /// Whether the worker is paused.
-    paused: bool,
-    /// The call that crashes the worker each time.
-    pub(super) crashing_call: Option<u64>,
-    /// Iteration order of the sets in the state. It depends on the last restored state and on all
-    /// calls since.
-    pub(super) iteration_order: u64,
+    /// Its timeouts are not used: it treats a process that hangs like one that has crashed.
+    pub(super) journal: Journal,
+    pub(super) process: WorkerProcess,
     pub(super) versions: Versions,
-    pub(super) objects: HostedObjects,
-    pub(super) checkpoints: CheckpointProgress,
+    /// Requests that wait for the switch to other code.
+    pub(super) waiting: VecDeque<WorkerAction>,
+    /// The size of each step whose result the replica lacks, by its number.
+    pub(super) backlog: BTreeMap<u64, usize>,
+    /// Whether the replica waits to learn that the code is loaded.
+    pub(super) is_loading: bool,
+    /// Whether each process crashes at its first step.
+    pub(super) is_broken: bool,
+    /// The crashes since a process last had nothing to do.
+    crashes: u32,
+    starts_at: Time,
+    is_scheduled: bool,
+    is_paused: bool,
 }
 
 impl Worker {
     pub(super) fn new(store: Store) -> Self {
-        Self { objects: HostedObjects::new(store, Table::default()), ..Self::default() }
+        let process = WorkerProcess::new(HostedObjects::new(store, Table::default()));
+        Self { process, ..Self::default() }
+    }
+
+    /// Whether the process has run all requests of the journal.
+    pub(super) fn has_caught_up(&self) -> bool {
+        let waits = self.journal.has_failed() || self.journal.checkpoints().is_unstored();
+        self.process.is_idle() && !waits
+    }
+
+    /// Whether the process has done all that it can, and repeats a step.
+    fn repeats_step(&self) -> bool {
+        let Some(ToWorker::Apply { calls, .. }) = self.process.requests.front() else {
+            return false;
+        };
+        self.process.answers.is_empty() && !self.backlog.contains_key(&calls[0].number)
     }
 }
 
+/// What tests do.
 impl World {
-    pub(super) fn ask_worker(&mut self, node: usize, action: WorkerAction) {
-        let worker = &mut self.nodes[node].worker;
-        match action {
-            WorkerAction::Skip(number) => {
-                let skipped = Outcome::Refused(Refusal::ObjectCrashed);
-                if worker.crashing_call == Some(number) {
-                    worker.crashing_call = None;
-                }
-                for request in &mut worker.requests {
-                    if let WorkerAction::Apply { calls, .. } = request {
-                        calls.retain(|call| call.number != number);
-                    }
-                }
-                let incarnation = self.nodes[node].incarnation;
-                let done = Event::Done(vec![StepProgress::Ended(number, skipped)], None);
-                self.schedule(self.now + 1, SimEvent::Input(node, incarnation, done));
-            }
-            // As in the server, this does not wait: a migration may need it.
-            WorkerAction::Stored(number) => self.forget_changes(node, number),
-            WorkerAction::Restore(_) | WorkerAction::Open(_) => {
-                worker.crashing_call = None;
-                worker.versions.cancel_migration();
-                // As in the server, the worker first gets the latest code, and reads stay.
-                let code = worker.requests.iter().rev().find_map(|request| match request {
-                    WorkerAction::Code(CodeAction::Load(code, _) | CodeAction::Commit(code)) => {
-                        Some(Arc::clone(code))
-                    }
-                    _ => None,
-                });
-                worker.requests.retain(|request| matches!(request, WorkerAction::Read { .. }));
-                worker.requests.push_front(action);
-                if let Some(code) = code {
-                    worker
-                        .requests
-                        .push_front(WorkerAction::Code(CodeAction::Load(code, String::new())));
-                }
-            }
-            action => worker.requests.push_back(action),
-        }
-        self.wake_worker(node);
-    }
-
     /// Makes the node's worker skip the next appends and return plausible results. Results of later
     /// appends then differ from those of other replicas.
     pub(crate) fn skip_appends(&mut self, node: usize, appends: u64) {
@@ -97,239 +72,161 @@ impl World {
 
     /// Pauses or resumes the node's worker.
     pub(crate) fn pause_worker(&mut self, node: usize, paused: bool) {
-        self.nodes[node].worker.paused = paused;
+        self.nodes[node].worker.is_paused = paused;
         self.wake_worker(node);
     }
 
     /// Reports that no worker can be started, with the reason, or that one runs again.
     pub(crate) fn set_hosting(&mut self, node: usize, result: Result<(), ExternalError>) {
         self.pause_worker(node, result.is_err());
-        let incarnation = self.nodes[node].incarnation;
-        self.schedule(self.now, SimEvent::Input(node, incarnation, Event::WorkerAvailable(result)));
+        self.post(node, Event::WorkerAvailable(result));
     }
 
     /// Lets the worker crash, and each new one crash on the first call that it repeats.
     pub(crate) fn break_worker(&mut self, node: usize) {
-        self.nodes[node].worker.crashing_call = Some(FIRST_CALL);
-        let incarnation = self.nodes[node].incarnation;
-        self.schedule(self.now, SimEvent::Input(node, incarnation, Event::CallCrashed(FIRST_CALL)));
+        self.nodes[node].worker.is_broken = true;
+        self.replace_process(node);
+        self.feed_worker(node);
     }
 
     /// Bytes of calls that the node's worker has not run.
     pub(crate) fn backlog_bytes(&self, node: usize) -> usize {
-        let calls = self.nodes[node].worker.requests.iter().flat_map(|request| match request {
-            WorkerAction::Apply { calls, .. } => calls.as_slice(),
-            _ => &[],
-        });
-        calls.filter_map(|call| call.step.call()).map(|call| call.arguments.len()).sum()
-    }
-
-    pub(super) fn wake_worker(&mut self, node: usize) {
-        let worker = &mut self.nodes[node].worker;
-        if !worker.working
-            && !worker.paused
-            && worker.crashing_call.is_none()
-            && !worker.requests.is_empty()
-        {
-            worker.working = true;
-            let incarnation = self.nodes[node].incarnation;
-            let slow = if self.random.chance(3) { 200_000 } else { 1_000 };
-            let when = self.now + 20 + self.random.below(slow);
-            self.schedule(when, SimEvent::Work(node, incarnation));
-        }
-    }
-
-    /// Runs the worker's next request.
-    pub(super) fn run_worker(&mut self, node: usize) {
-        let slot = &mut self.nodes[node];
-        slot.worker.working = false;
-        let Some(request) = slot.worker.requests.pop_front() else { return };
-        let list = List(Arc::clone(&slot.list));
-        let event = match request {
-            WorkerAction::Apply { index, time_ms, clock_ms, version, mut calls } => {
-                if calls.is_empty() {
-                    return self.wake_worker(node);
-                }
-                let call = calls.remove(0);
-                if !calls.is_empty() {
-                    let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
-                    slot.worker.requests.push_front(rest);
-                }
-                self.run_step(node, call, Step { index, time_ms, version, ..Step::default() })
-            }
-            WorkerAction::Read { calls, .. } => {
-                let outcome = |HostedCall { number, step }: &HostedCall| {
-                    let outcome = manage(&mut slot.worker.objects, step).unwrap_or_else(|| {
-                        let value = list.read(step.label().1, &Arguments::default()).unwrap();
-                        Outcome::Returned(value.encode().unwrap())
-                    });
-                    StepProgress::Ended(*number, outcome)
-                };
-                Event::Done(calls.iter().map(outcome).collect(), None)
-            }
-            WorkerAction::Snapshot(id) if self.has_sets => Event::SetsFound(id),
-            WorkerAction::Snapshot(id) => {
-                Event::Snapshot(id, Ok(slot.worker.objects.block(&list.0.lock().unwrap())))
-            }
-            WorkerAction::Checkpoint(id, _) => {
-                let block = slot.worker.objects.block(&list.0.lock().unwrap());
-                self.reload_sets(node);
-                self.record("block reloaded");
-                Event::Snapshot(id, Ok(block))
-            }
-            WorkerAction::Restore(block) => {
-                self.open_objects(node, Table::default());
-                *list.0.lock().unwrap() = self.nodes[node].worker.objects.restore(&block);
-                self.reload_sets(node);
-                Event::Restored(Ok(()))
-            }
-            WorkerAction::Open(mut tables) => {
-                if !self.open_objects(node, tables.remove(TABLE).unwrap_or_default()) {
-                    return;
-                }
-                Event::Restored(Ok(()))
-            }
-            WorkerAction::SaveChanges(number) => self.save_changes(node, number),
-            WorkerAction::Code(action) => return self.change_code(node, action),
-            WorkerAction::Skip(_) | WorkerAction::Stored(_) => unreachable!("these don't wait"),
-        };
-        let incarnation = self.nodes[node].incarnation;
-        self.schedule(self.now, SimEvent::Input(node, incarnation, event));
-        self.wake_worker(node);
-    }
-
-    fn run_step(
-        &mut self,
-        node: usize,
-        HostedCall { number, step }: HostedCall,
-        at: Step,
-    ) -> Event {
-        let slot = &mut self.nodes[node];
-        slot.worker.versions.check(&step);
-        let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
-        let arguments = Arguments::decode(&arguments).unwrap();
-        // The end of some sessions crashes the worker as well.
-        let is_end = matches!(step, HostedStep::EndSession(it) if it.0.is_multiple_of(3));
-        let is_poison = matches!(arguments.positional.first(), Some(Value::Int(..0)));
-        if self.crash_on_poison.contains(&node) && (is_end || is_poison) {
-            slot.worker.crashing_call = Some(number);
-            if is_end {
-                self.record("worker crashed on a session end");
-            }
-            return Event::CallCrashed(number);
-        }
-        self.has_run_poison |= is_poison;
-        let appends_to_skip = self.appends_to_skip.get_mut(&node).filter(|left| **left > 0);
-        let (objects, mut list) = (&mut slot.worker.objects, List(Arc::clone(&slot.list)));
-        let outcome = manage(objects, &step).unwrap_or_else(|| {
-            let before = list.0.lock().unwrap().len();
-            let value = append(&mut list, appends_to_skip, (&method, &arguments), at);
-            let list = list.0.lock().unwrap();
-            if list.len() > before {
-                objects.set_exists(name_of(step.object().unwrap()), true);
-                // A block has no versions.
-                objects.appended(&list, if at.version < Version::V2 { 0 } else { at.index });
-            }
-            Outcome::Returned(value.encode().unwrap())
-        });
-        if method == "append" {
-            self.check_append(node, at.index);
-        }
-        Event::Done(vec![StepProgress::Ended(number, outcome)], None)
+        self.nodes[node].worker.backlog.values().sum()
     }
 
     /// Whether the node's worker has nothing to do, or can't continue.
     pub(super) fn is_idle(&self, node: usize) -> bool {
         let worker = &self.nodes[node].worker;
-        !worker.working && (worker.requests.is_empty() || worker.crashing_call.is_some())
+        worker.has_caught_up() && worker.waiting.is_empty() || worker.journal.has_failed()
+    }
+}
+
+/// The supervisor.
+impl World {
+    pub(super) fn ask_worker(&mut self, node: usize, action: WorkerAction) {
+        if let WorkerAction::Apply { calls, .. } = &action {
+            for call in calls {
+                let bytes = call.step.call().map_or(0, |call| call.arguments.len());
+                self.nodes[node].worker.backlog.insert(call.number, bytes);
+            }
+        }
+        self.enqueue_for_worker(node, action);
+        self.feed_worker(node);
     }
 
-    /// Gives the sets the order that they have when they are loaded.
-    pub(super) fn reload_sets(&mut self, node: usize) {
-        let slot = &mut self.nodes[node];
-        if self.has_sets {
-            slot.worker.iteration_order = order_after(0, &List(Arc::clone(&slot.list)));
+    /// Passes on all requests that need not wait.
+    pub(super) fn feed_worker(&mut self, node: usize) {
+        self.pass_waiting(node);
+        if self.nodes[node].worker.journal.is_invalid() {
+            self.replace_process(node);
+        }
+        let Worker { journal, process, .. } = &mut self.nodes[node].worker;
+        let mut frame = BytesMut::new();
+        while process.requests.len() < SOCKET_REQUESTS {
+            let request = match journal.send(Duration::from_micros(self.now), &mut frame) {
+                NextMessage::Nothing => break,
+                NextMessage::Frame => {
+                    read_message(&take_frame(&mut frame, usize::MAX).unwrap().unwrap()).unwrap()
+                }
+                NextMessage::SaveState(request, _) => request,
+                NextMessage::RestoreState(block) => {
+                    process.blocks.push_back(block);
+                    ToWorker::Restore
+                }
+            };
+            process.requests.push_back(request);
+        }
+        self.wake_worker(node);
+    }
+
+    fn wake_worker(&mut self, node: usize) {
+        let (incarnation, worker) = (self.nodes[node].incarnation, &mut self.nodes[node].worker);
+        if worker.has_caught_up() {
+            worker.crashes = 0;
+        }
+        let has_work = worker.is_loading || !worker.process.is_idle();
+        if has_work && !worker.is_paused && !std::mem::replace(&mut worker.is_scheduled, true) {
+            let slow = worker.crashes == 0 && self.random.chance(3);
+            let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
+            self.schedule(self.now + time, SimEvent::Work(node, incarnation));
         }
     }
 
-    fn check_append(&mut self, node: usize, index: u64) {
-        let slot = &mut self.nodes[node];
-        let list = List(Arc::clone(&slot.list));
-        slot.worker.iteration_order = order_after(slot.worker.iteration_order, &list);
-        self.check_order(node, index);
-        if self.sends_upgrades {
-            self.check_version(node);
+    /// Lets the process make progress, or crash.
+    pub(super) fn run_worker(&mut self, node: usize) {
+        let (incarnation, worker) = (self.nodes[node].incarnation, &mut self.nodes[node].worker);
+        if self.now < worker.starts_at {
+            let start = worker.starts_at;
+            return self.schedule(start, SimEvent::Work(node, incarnation));
         }
-    }
-
-    /// Checks that sets iterate in the same order on all nodes that have run the same calls,
-    /// whether or not their state was restored from a snapshot.
-    fn check_order(&mut self, node: usize, index: u64) {
-        let slot = &self.nodes[node];
-        let view = slot.replica.as_ref().and_then(|replica| replica.status().view);
-        let Some(view) = view.filter(|_| self.has_sets && !self.sends_poison && !self.has_diverged)
-        else {
+        worker.is_scheduled = false;
+        if worker.is_paused {
             return;
-        };
-        let (order, calls) = (slot.worker.iteration_order, slot.list.lock().unwrap().len());
-        let (other, first) =
-            *self.iteration_orders.entry((view.cluster, index, calls)).or_insert((node, order));
-        assert!(
-            first == order,
-            "the sets of nodes {node} and {other} differ after entry {index}\n{}",
-            self.dump()
-        );
-    }
-}
-
-/// Runs a step, unless it is the call of a method.
-fn manage(objects: &mut HostedObjects, step: &HostedStep) -> Option<Outcome> {
-    let mut result = Value::None;
-    match step {
-        HostedStep::Call(_) => return None,
-        HostedStep::Query(call, query) => return Some(objects.answer(&call.object, query)),
-        HostedStep::Create(call) => drop(objects.set_exists(name_of(&call.object), true)),
-        HostedStep::Remove(object) => drop(objects.set_exists(name_of(object), false)),
-        HostedStep::Delete(call) => {
-            result = Value::Bool(objects.set_exists(name_of(&call.object), false));
         }
-        HostedStep::RemoveClass(class) => objects.move_class(class, None),
-        // Other steps, such as the end of a session, do not change a list.
-        _ => {}
+        if std::mem::take(&mut worker.is_loading) && !worker.journal.is_restoring() {
+            self.post(node, Event::Restored(Ok(())));
+        }
+        if self.crashes_by_chance(node) || self.run_process(node).is_break() {
+            self.replace_process(node);
+        }
+        // A process collects its answers for a while.
+        if self.nodes[node].worker.process.requests.is_empty() || self.random.chance(50) {
+            self.read_answers(node);
+        }
+        self.feed_worker(node);
     }
-    Some(Outcome::Returned(result.encode().unwrap()))
-}
 
-/// Appends an item, or skips it and returns the result that an append would have returned.
-fn append(
-    list: &mut List,
-    appends_to_skip: Option<&mut u64>,
-    (method, arguments): (&str, &Arguments),
-    step: Step,
-) -> Value {
-    if method == "length" {
-        return list.read(method, arguments).unwrap();
+    /// No two such crashes hit the same request, since the journal would rightly blame that.
+    fn crashes_by_chance(&mut self, node: usize) -> bool {
+        let worker = &self.nodes[node].worker;
+        let (percent, what) = match worker.crashes {
+            0 if worker.process.is_saving() => (5, "worker crashed during a checkpoint"),
+            0 => (1, "worker crashed"),
+            1 if worker.repeats_step() => (10, "worker crashed while it repeated steps"),
+            _ => return false,
+        };
+        let crashes = self.workers_crash && self.random.chance(percent);
+        if crashes {
+            self.record(what);
+        }
+        crashes
     }
-    if let Some(left) = appends_to_skip {
-        *left -= 1;
-        return Value::Int(list.0.lock().unwrap().len() as i64);
-    }
-    let mut effects = Vec::new();
-    let mut context = Context::new(step, CallId::default(), 0, &mut effects);
-    let Reply::Value(value) = list.apply(method, arguments, &mut context).unwrap() else {
-        unreachable!("a list never waits")
-    };
-    value
-}
 
-/// The iteration order after the last append, if it was `before`; 0 for a state that was just
-/// restored.
-fn order_after(before: u64, list: &List) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    let list = list.0.lock().unwrap();
-    match before {
-        0 => list.hash(&mut hasher),
-        _ => (before, list.last()).hash(&mut hasher),
+    pub(super) fn read_answers(&mut self, node: usize) {
+        for answer in std::mem::take(&mut self.nodes[node].worker.process.answers) {
+            let journal = &mut self.nodes[node].worker.journal;
+            let event = match answer {
+                WorkerAnswer::Frame(answer) => {
+                    journal.receive(answer, Duration::from_micros(self.now)).unwrap()
+                }
+                WorkerAnswer::Block(id, block) => journal.receive_state(id, Ok(block)),
+                WorkerAnswer::Changes(number, saved) => journal.receive_changes(number, saved),
+            };
+            self.deliver_from_journal(node, event);
+        }
     }
-    hasher.finish() | 1
+
+    fn replace_process(&mut self, node: usize) {
+        self.trace(node, || "the worker ends".into());
+        let worker = &mut self.nodes[node].worker;
+        let (table, event) = (worker.process.table(), worker.journal.worker_ended());
+        worker.crashes += 1;
+        worker.starts_at = self.now + self.random.below(20_000);
+        self.start_process(node, table);
+        self.deliver_from_journal(node, event);
+    }
+
+    pub(super) fn deliver_from_journal(&mut self, node: usize, event: Option<Event>) {
+        let Some(event) = event else { return };
+        if let Event::Done(done, _) = &event {
+            for done in done {
+                self.nodes[node].worker.backlog.remove(&done.number());
+            }
+        }
+        self.post(node, event);
+    }
+
+    pub(super) fn post(&mut self, node: usize, event: Event) {
+        self.schedule(self.now, SimEvent::Input(node, self.nodes[node].incarnation, event));
+    }
 }

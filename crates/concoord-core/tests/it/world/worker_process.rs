@@ -1,0 +1,330 @@
+//! The process of a worker, which runs the requests of the journal on the list.
+
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_core::journal::SavedState;
+use concoord_core::object::{Context, Object, Reply, Step};
+use concoord_core::replica::SavedChanges;
+use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::message::{
+    FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker,
+};
+use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::version::Version;
+use concoord_store::Table;
+
+use super::World;
+use super::hosted_objects::{HostedObjects, name_of};
+use super::stores::Damage;
+use crate::list::List;
+
+#[derive(Default)]
+pub(super) struct WorkerProcess {
+    pub(super) requests: VecDeque<ToWorker>,
+    /// The blocks of the requests to restore one.
+    pub(super) blocks: VecDeque<Bytes>,
+    /// The answers that it has not sent yet.
+    pub(super) answers: Vec<WorkerAnswer>,
+    /// What forked processes are writing while calls continue.
+    forked: VecDeque<WorkerAnswer>,
+    pub(super) objects: HostedObjects,
+    /// Iteration order of the sets in the state. It depends on the last loaded state and on all
+    /// calls since.
+    iteration_order: u64,
+}
+
+/// What comes through the socket, or through a pipe.
+pub(super) enum WorkerAnswer {
+    Frame(FromWorker),
+    Block(SnapshotId, SavedState),
+    Changes(u64, SavedChanges),
+}
+
+impl WorkerProcess {
+    pub(super) fn new(objects: HostedObjects) -> Self {
+        Self { objects, ..Self::default() }
+    }
+
+    pub(super) fn table(&mut self) -> Table {
+        self.objects.records.source().table.clone()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.requests.is_empty() && self.answers.is_empty() && self.forked.is_empty()
+    }
+
+    pub(super) fn is_saving(&self) -> bool {
+        self.is_at_checkpoint() || !self.forked.is_empty()
+    }
+
+    fn is_at_checkpoint(&self) -> bool {
+        matches!(self.requests.front(), Some(ToWorker::SaveChanges(_) | ToWorker::Checkpoint(..)))
+    }
+}
+
+impl World {
+    /// Replaces the process by one without objects, which can read that table.
+    pub(super) fn start_process(&mut self, node: usize, table: Table) {
+        let objects = HostedObjects::new(self.store(node), table);
+        self.nodes[node].worker.process = WorkerProcess::new(objects);
+        self.nodes[node].list.lock().unwrap().clear();
+    }
+
+    /// Ends a forked process, or runs the next request or step. Breaks if the process crashes.
+    pub(super) fn run_process(&mut self, node: usize) -> ControlFlow<()> {
+        let process = &mut self.nodes[node].worker.process;
+        let is_awaited = process.requests.is_empty() || process.is_at_checkpoint();
+        if !process.forked.is_empty() && (is_awaited || self.random.chance(50)) {
+            process.answers.extend(process.forked.pop_front());
+        } else if let Some(request) = process.requests.pop_front() {
+            let answer = self.serve(node, request)?;
+            self.nodes[node].worker.process.answers.extend(answer.map(WorkerAnswer::Frame));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn serve(&mut self, node: usize, request: ToWorker) -> ControlFlow<(), Option<FromWorker>> {
+        let list = List(Arc::clone(&self.nodes[node].list));
+        let process = &mut self.nodes[node].worker.process;
+        ControlFlow::Continue(match request {
+            ToWorker::Apply { index, time_ms, clock_ms, version, mut calls } => {
+                let HostedCall { number, step } = calls.remove(0);
+                if !calls.is_empty() {
+                    let rest = ToWorker::Apply { index, time_ms, clock_ms, version, calls };
+                    process.requests.push_front(rest);
+                }
+                let at = Step { index, time_ms, version, ..Step::default() };
+                let done = vec![StepProgress::Ended(number, self.run_step(node, &step, at)?)];
+                Some(FromWorker::Done { done, wake_at: None })
+            }
+            ToWorker::Read { calls, .. } => {
+                let outcome = |HostedCall { number, step }: &HostedCall| {
+                    let outcome = manage(&mut process.objects, step).unwrap_or_else(|| {
+                        let value = list.read(step.label().1, &Arguments::default()).unwrap();
+                        Outcome::Returned(value.encode().unwrap())
+                    });
+                    StepProgress::Ended(*number, outcome)
+                };
+                Some(FromWorker::Done { done: calls.iter().map(outcome).collect(), wake_at: None })
+            }
+            ToWorker::Snapshot(id) | ToWorker::Checkpoint(id, _) => {
+                let bytes = process.objects.block(&list.0.lock().unwrap());
+                let block = SavedState { bytes, has_sets: self.has_sets };
+                process.forked.push_back(WorkerAnswer::Block(id, block));
+                matches!(request, ToWorker::Checkpoint(..)).then(|| {
+                    self.reload_sets(node);
+                    self.record("block reloaded");
+                    FromWorker::Checkpointed(id, Ok(()))
+                })
+            }
+            ToWorker::Restore => {
+                let block = process.blocks.pop_front().unwrap();
+                self.restore_block(node, &block);
+                Some(FromWorker::Restored(Ok(())))
+            }
+            ToWorker::Open => self.open_objects(node).then_some(FromWorker::Restored(Ok(()))),
+            ToWorker::SaveChanges(number) => {
+                self.read_answers(node);
+                if self.crash_at_checkpoints.contains(&node) {
+                    return ControlFlow::Break(());
+                }
+                self.save_changes(node, number);
+                Some(FromWorker::Checkpointed(SnapshotId::Core(number), Ok(())))
+            }
+            ToWorker::Stored(number) => {
+                self.forget_changes(node, number);
+                None
+            }
+            other => unreachable!("the simulation has no request {other:?}"),
+        })
+    }
+
+    fn run_step(&mut self, node: usize, step: &HostedStep, at: Step) -> ControlFlow<(), Outcome> {
+        let slot = &mut self.nodes[node];
+        slot.worker.versions.check(step);
+        let MethodCall { method, arguments, .. } = step.call().cloned().unwrap_or_default();
+        let arguments = Arguments::decode(&arguments).unwrap();
+        // The end of some sessions crashes the worker as well.
+        let is_end = matches!(step, HostedStep::EndSession(it) if it.0.is_multiple_of(3));
+        let is_poison = matches!(arguments.positional.first(), Some(Value::Int(..0)));
+        if slot.worker.is_broken || self.crash_on_poison.contains(&node) && (is_end || is_poison) {
+            if is_end {
+                self.record("worker crashed on a session end");
+            }
+            return ControlFlow::Break(());
+        }
+        self.has_run_poison |= is_poison;
+        let appends_to_skip = self.appends_to_skip.get_mut(&node).filter(|left| **left > 0);
+        let (objects, mut list) = (&mut slot.worker.process.objects, List(Arc::clone(&slot.list)));
+        let outcome = manage(objects, step).unwrap_or_else(|| {
+            let before = list.0.lock().unwrap().len();
+            let value = append(&mut list, appends_to_skip, (&method, &arguments), at);
+            let list = list.0.lock().unwrap();
+            if list.len() > before {
+                objects.set_exists(name_of(step.object().unwrap()), true);
+                // A block has no versions.
+                objects.appended(&list, if at.version < Version::V2 { 0 } else { at.index });
+            }
+            Outcome::Returned(value.encode().unwrap())
+        });
+        if method == "append" {
+            self.check_append(node, at.index);
+        }
+        ControlFlow::Continue(outcome)
+    }
+
+    /// Replaces the objects by those of a block.
+    pub(super) fn restore_block(&mut self, node: usize, block: &[u8]) {
+        let slot = &mut self.nodes[node];
+        let objects = &mut slot.worker.process.objects;
+        objects.records.reset();
+        objects.names.clear();
+        *slot.list.lock().unwrap() = objects.restore(block);
+        self.reload_sets(node);
+    }
+
+    /// Loads the objects in the table. Returns whether they can be read.
+    fn open_objects(&mut self, node: usize) -> bool {
+        let slot = &mut self.nodes[node];
+        match slot.worker.process.objects.read() {
+            Ok((list, names)) => {
+                (*slot.list.lock().unwrap(), slot.worker.process.objects.names) = (list, names);
+                self.reload_sets(node);
+                true
+            }
+            Err(error) => {
+                self.pause_worker(node, true);
+                self.report_store_error(node, error);
+                false
+            }
+        }
+    }
+
+    /// Hands over the changed records, or keeps them for the next checkpoint.
+    fn save_changes(&mut self, node: usize, number: u64) {
+        self.reload_sets(node);
+        let objects = &mut self.nodes[node].worker.process.objects;
+        let (saved, what) = if !self.random.chance(self.failed_checkpoints_percent) {
+            let changes = objects.records.changes().clone();
+            objects.records.hand_over(number);
+            (SavedChanges::Complete(objects.tables(), changes), "changes saved")
+        } else if self.random.chance(50) {
+            (SavedChanges::Incomplete, "checkpoint incomplete")
+        } else {
+            (SavedChanges::Failed("no process can write large objects".into()), "checkpoint failed")
+        };
+        self.nodes[node].worker.process.forked.push_back(WorkerAnswer::Changes(number, saved));
+        self.record(what);
+    }
+
+    /// Forgets the records that the store has. Now and then checks that the objects could leave the
+    /// memory, too.
+    fn forget_changes(&mut self, node: usize, number: u64) {
+        let slot = &mut self.nodes[node];
+        let objects = &mut slot.worker.process.objects;
+        objects.records.stored(number);
+        // A read can't tell an outdated record from the last one. Only the checks of the store do.
+        if !self.random.chance(20) || self.damage == Some(Damage::LostWrite) {
+            return;
+        }
+        match objects.read() {
+            Ok((list, names)) => assert!(
+                list == *slot.list.lock().unwrap() && names == objects.names,
+                "the records of node {node} are not its objects"
+            ),
+            Err(error) => self.report_store_error(node, error),
+        }
+    }
+
+    /// Gives the sets the order that they have when they are loaded.
+    fn reload_sets(&mut self, node: usize) {
+        let slot = &mut self.nodes[node];
+        if self.has_sets {
+            slot.worker.process.iteration_order = order_after(0, &List(Arc::clone(&slot.list)));
+        }
+    }
+
+    fn check_append(&mut self, node: usize, index: u64) {
+        let slot = &mut self.nodes[node];
+        let list = List(Arc::clone(&slot.list));
+        slot.worker.process.iteration_order =
+            order_after(slot.worker.process.iteration_order, &list);
+        self.check_order(node, index);
+        if self.sends_upgrades {
+            self.check_version(node);
+        }
+    }
+
+    /// Checks that sets iterate in the same order on all nodes that have run the same calls,
+    /// whether or not their state was restored from a snapshot.
+    fn check_order(&mut self, node: usize, index: u64) {
+        let slot = &self.nodes[node];
+        let is_checked = self.has_sets && !self.sends_poison && !self.has_diverged;
+        let replica = slot.replica.as_ref().filter(|_| is_checked);
+        let Some(view) = replica.and_then(|replica| replica.status().view) else { return };
+        let (order, calls) = (slot.worker.process.iteration_order, slot.list.lock().unwrap().len());
+        let (other, first) =
+            *self.iteration_orders.entry((view.cluster, index, calls)).or_insert((node, order));
+        assert!(
+            first == order,
+            "the sets of nodes {node} and {other} differ after entry {index}\n{}",
+            self.dump()
+        );
+    }
+}
+
+/// Runs a step, unless it is the call of a method.
+fn manage(objects: &mut HostedObjects, step: &HostedStep) -> Option<Outcome> {
+    let mut result = Value::None;
+    match step {
+        HostedStep::Call(_) => return None,
+        HostedStep::Query(call, query) => return Some(objects.answer(&call.object, query)),
+        HostedStep::Create(call) => drop(objects.set_exists(name_of(&call.object), true)),
+        HostedStep::Remove(object) => drop(objects.set_exists(name_of(object), false)),
+        HostedStep::Delete(call) => {
+            result = Value::Bool(objects.set_exists(name_of(&call.object), false));
+        }
+        HostedStep::RemoveClass(class) => objects.move_class(class, None),
+        // Other steps, such as the end of a session, do not change a list.
+        _ => {}
+    }
+    Some(Outcome::Returned(result.encode().unwrap()))
+}
+
+/// Appends an item, or skips it and returns the result that an append would have returned.
+fn append(
+    list: &mut List,
+    appends_to_skip: Option<&mut u64>,
+    (method, arguments): (&str, &Arguments),
+    step: Step,
+) -> Value {
+    if method == "length" {
+        return list.read(method, arguments).unwrap();
+    }
+    if let Some(left) = appends_to_skip {
+        *left -= 1;
+        return Value::Int(list.0.lock().unwrap().len() as i64);
+    }
+    let mut effects = Vec::new();
+    let mut context = Context::new(step, CallId::default(), 0, &mut effects);
+    let Reply::Value(value) = list.apply(method, arguments, &mut context).unwrap() else {
+        unreachable!("a list never waits")
+    };
+    value
+}
+
+/// The iteration order after the last append, if it was `before`; 0 for a state that was just
+/// restored.
+fn order_after(before: u64, list: &List) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let list = list.0.lock().unwrap();
+    match before {
+        0 => list.hash(&mut hasher),
+        _ => (before, list.last()).hash(&mut hasher),
+    }
+    hasher.finish() | 1
+}
