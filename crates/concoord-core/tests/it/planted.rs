@@ -303,7 +303,7 @@ fn dropped_changes_of_an_incomplete_checkpoint_are_found() {
 
 #[test]
 fn dropped_changes_of_a_merged_checkpoint_are_found() {
-    is_found("merged-changes-dropped", &[STORES_DIFFER], durable);
+    is_found("merged-changes-dropped", &[STORES_DIFFER, REPLICAS_DIFFER], durable);
 }
 
 #[test]
