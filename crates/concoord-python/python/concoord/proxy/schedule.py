@@ -116,9 +116,10 @@ class Schedule(Proxy):
             reply = self._call("take", request_id, timeout)
             if reply is not None and self._ownership is not Ownership.RETURNED:
                 return Run(self, reply, request_id)
-        except BaseException:
+        except BaseException as error:
             # The cluster may have assigned the run, and the caller does not get it.
-            _send_in_background(client, "cancel", request_id)
+            if not isinstance(error, QuotaError):
+                _send_in_background(client, "cancel", request_id)
             self._open_requests.pop(request_id, None)
             raise
         if reply is None:
