@@ -5,6 +5,7 @@
 //! (imports, clock, forks) is `concoord._host`. The worker does its work in one thread,
 //! because it forks to write snapshots.
 
+mod growth;
 mod records;
 mod saving;
 mod socket;
@@ -30,6 +31,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use rustix::process::Signal;
 
+use self::growth::Growth;
 pub(crate) use self::records::Records;
 use self::saving::Snapshot;
 use self::socket::{READ_BYTES, is_gone, receive};
@@ -108,6 +110,7 @@ impl Worker {
             done: vec![],
             done_bytes: 0,
             snapshots: vec![],
+            growth: Growth::default(),
         }
         .run()
     }
@@ -131,6 +134,7 @@ struct Service<'py> {
     done: Vec<StepProgress>,
     done_bytes: usize,
     snapshots: Vec<Snapshot>,
+    growth: Growth,
 }
 
 impl<'py> Service<'py> {
@@ -314,7 +318,10 @@ impl<'py> Service<'py> {
         }
         write_frame(&self.last_part()?, &mut self.outgoing);
         let take_due = intern!(self.host.object.py(), "take_checkpoint_due");
-        if self.has_store && self.host.object.call_method0(take_due)?.is_truthy()? {
+        if self.has_store
+            && (self.host.object.call_method0(take_due)?.is_truthy()?
+                || self.growth.has_grown(self.last_flush))
+        {
             write_frame(&FromWorker::CheckpointDue, &mut self.outgoing);
         }
         Ok(())

@@ -14,7 +14,6 @@ from __future__ import annotations
 import collections
 import gc
 import itertools
-import resource
 from typing import TYPE_CHECKING
 
 from concoord._host import waits as _waits
@@ -40,13 +39,10 @@ CHANGED_MAX = 1000
 CHANGED_MIN = 16
 """More than these do so as well, if they take more memory than the cache."""
 
-GROWTH_MAX = 1.25
-"""So does a growth of the process by this factor."""
-
 PAGE_KEYS = 1000
 
 GARBAGE_BYTES_MIN = 32 << 20
-"""Garbage is collected once objects of the size of the cache were dropped, and at least of this."""
+"""Garbage is collected once the records of dropped objects exceed this size and the cache."""
 
 YOUNG_CONTAINERS_MAX = 10_000
 """Python collects garbage after 700 new containers, which takes a third of the time of a load."""
@@ -62,7 +58,6 @@ class Objects:
         self.changed: dict[Key, Loaded] = {}
         self._changed_size = 0
         self._is_checkpoint_due = False
-        self._peak = _peak_memory()
         self._large: dict[Key, Loaded] = {}
         self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
         self._cache_size = 0
@@ -125,13 +120,8 @@ class Objects:
         return loaded
 
     def take_checkpoint_due(self) -> bool:
-        """Return whether many objects have changed since the last call, or they may have grown.
-
-        Only a checkpoint measures them for the quotas.
-        """
+        """Return whether many objects have changed since the last call."""
         is_due, self._is_checkpoint_due = self._is_checkpoint_due, False
-        if (peak := _peak_memory()) > self._peak * GROWTH_MAX:
-            is_due, self._peak = True, peak
         return is_due
 
     def replace(self, key: Key, instance: object) -> None:
@@ -252,7 +242,7 @@ class Objects:
     def _save_large(self, key: Key, loaded: Loaded) -> bool:
         """Return False if the object is no longer large. This runs in the forked process."""
         pickled, copy = self._round_trip(key, loaded)
-        if len(pickled) <= LARGE_BYTES or copy.has_sets():
+        if len(pickled) < LARGE_BYTES // 2 or copy.has_sets():
             return False
         del copy
         self._records.set(key[0], OBJECT + key[1].encode(), loaded.version, pickled + LARGE)
@@ -308,11 +298,6 @@ class Objects:
 
     def _size_in_cache(self, loaded: Loaded) -> int:
         return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
-
-
-def _peak_memory() -> int:
-    """Return the most memory that this process has had, in a unit of the system."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def _described(key: Key) -> str:

@@ -1,0 +1,30 @@
+//! Notices when the worker has grown. A method may generate much data from small arguments, and only
+//! a checkpoint measures that for the quotas.
+
+use std::time::{Duration, Instant};
+
+/// The memory is read at most this often.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// A growth by this fraction makes a checkpoint due.
+const GROWTH_DIVISOR: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Growth {
+    /// When the memory was last read, and its least size since the last growth.
+    last: Option<(Instant, usize)>,
+}
+
+impl Growth {
+    /// Returns whether the process has grown by a quarter since this last returned true.
+    pub(super) fn has_grown(&mut self, now: Instant) -> bool {
+        if self.last.is_some_and(|(at, _)| now < at + INTERVAL) {
+            return false;
+        }
+        let bytes = concoord_os::resident_bytes().unwrap_or(0);
+        let least = self.last.map_or(bytes, |(_, least)| least.min(bytes));
+        let has_grown = bytes > least + least / GROWTH_DIVISOR;
+        self.last = Some((now, if has_grown { bytes } else { least }));
+        has_grown
+    }
+}
