@@ -258,6 +258,21 @@ def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released(
             assert other.apply(call(1, "acquire", "lock", session=9)) == [True]
 
 
+def test_crashing_calls_of_two_sessions_cost_no_lock_and_no_timer_of_their_object() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call(1, "acquire", "lock", session=7), call(1, "later", 0))
+        worker.apply(*(call(1, "watch", session=session) for session in (7, 8)), index=1)
+        worker.apply(skipped_lost(7), skipped_lost(8))
+        for _ in range(2):
+            for _ in range(3):
+                worker.apply(SKIPPED_WAKE)
+            assert look(worker, 1, "texts") == []
+            worker.apply((WAKE,))
+        wake_until_idle(worker)
+        assert look(worker, 1, "texts") == ["timer"]
+        assert worker.apply(call(1, "acquire", "lock", session=9)) == [True]
+
+
 def test_crashing_timer_costs_no_hook() -> None:
     with WorkerProcess(ACCOUNT, HOOKED) as worker:
         worker.apply(call(1, "draw", of=HOOKED), *(call(1, "later", 0) for _ in range(4)))

@@ -130,7 +130,7 @@ class Header:
     ending: list[int] = dataclasses.field(default_factory=list)
     """Sessions that have ended, and still have keys in the index."""
     muted: int | None = None
-    """The first of them, if its calls of `call_when_lost` are dropped since they crash workers."""
+    """The first of these, if its calls of `call_when_lost` crash workers and are dropped."""
     ended: int = 0
     """How many sessions have ended while the class had `__concoord_lost__`."""
     pending: list[int] = dataclasses.field(default_factory=list)
@@ -138,7 +138,7 @@ class Header:
     sweep: tuple[int, bytes] | None = None
     """The walk over all objects: for how many pending sessions it is, and its next key."""
     strikes: Strikes = dataclasses.field(default_factory=Strikes)
-    """Those of all classes, in the header of the first one."""
+    """The strikes of the whole worker. Only the class whose name sorts first stores them."""
 
     def dump(self) -> bytes | None:
         """Return the record, or `None` if a new header needs none."""

@@ -94,6 +94,9 @@ class StoreHost(Host):
             return
         self._index, self._entry = index, self._entry + 1
         self._has_overdue_timers, due = False, self._overdue()
+        if due is not None and self._strikes != Strikes() and self._awaits_sweep(due):
+            # Its share of the sweep would run before its timer, and so share the blame.
+            due = None
         self._defers_sweep = due is not None and self._strikes.timers > 0
         if skips_first:
             if due is not None and self._strikes.blame_timer():
@@ -145,7 +148,7 @@ class StoreHost(Host):
 
     def end_session(self, session: int) -> None:
         """Drop the parked calls of a session that ended, release its locks, and call the hooks."""
-        # The work that other sessions have left may crash workers. This step must not fail, too.
+        # After a strike, leave the work of earlier sessions to `wake`: it might crash this step.
         is_safe = not self._strikes.sweep
         for class_name in self._classes:
             header = self._objects.header(class_name)
@@ -153,7 +156,8 @@ class StoreHost(Host):
                 self._end_later(class_name, session)
         self._add_pending(session)
         for class_name in self._hooked if is_safe else ():
-            self._sweep(class_name)
+            if len(self._objects.header(class_name).pending) == 1:
+                self._sweep(class_name)
 
     def wake(self) -> None:
         """Do the next part of the work that ended sessions have left, in one class."""
@@ -388,8 +392,11 @@ class StoreHost(Host):
         """End a session in its next objects of a class. Return whether none is left."""
         keys = self._objects_of(class_name, SESSION_KEY.pack(SESSION, session, 0)[:-8])
         self._objects.fetch(keys)
+        # Earlier sessions come first. Later ones wait for their turn, since they may crash workers.
+        is_latest = session not in self._objects.header(class_name).ending
         for key in sorted(set(keys)):
-            self._end_pending_sessions(key)
+            if is_latest:
+                self._end_pending_sessions(key)
             self._end_session_at(key, session)
         return len(keys) < SWEPT_MAX
 
@@ -415,6 +422,10 @@ class StoreHost(Host):
         if self._is_ending:
             for session in self._objects.header(key[0]).ending:
                 self._end_session_at(key, session)
+
+    def _awaits_sweep(self, key: Key) -> bool:
+        found, ending = self._objects.find(key), self._objects.header(key[0]).ending
+        return found is not None and any(it in ending for it, _ in found.waits.sessions())
 
     def _has_ending(self) -> bool:
         return any(self._objects.header(name).ending for name in self._classes)
