@@ -221,7 +221,7 @@ impl Replica {
                 self.refuse(connection, &request);
             }
             Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
-            Request::KeepAlive(session) => match self.not_ready() {
+            Request::KeepAlive(session) => match self.health.not_ready(self.base.facts()) {
                 Some(reason) => {
                     // No read index can be confirmed now. The client is active nevertheless, so its
                     // session must not expire.
@@ -413,10 +413,10 @@ impl Replica {
     }
 
     fn tick(&mut self) {
-        let Self { base, actions, requests, health, .. } = self;
+        let Self { base, actions, requests, health, upgrades, .. } = self;
         base.clock.tick();
         base.consensus.tick();
-        health.measure(requests.oldest_hosted_read(), base.facts());
+        health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
         let recovery = health.check_divergence(base.facts(), actions);
         self.perform(recovery);
         if let Some(problem) = self.health.report_problem(self.base.facts(), &mut self.actions) {

@@ -105,13 +105,18 @@ pub(crate) enum RecoveryAction {
 
 impl Health {
     /// Measures all delays. `oldest_read` is the first unfinished read in the worker.
-    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
+    pub(crate) fn measure(
+        &mut self,
+        oldest_read: Option<u64>,
+        has_missed_upgrade: bool,
+        facts: Facts<'_>,
+    ) {
         let now = facts.now();
         let consensus = facts.consensus;
         self.unpersisted.update(consensus.oldest_unpersisted(), now);
         let has_uncommitted = facts.is_serving_leader() && consensus.uncommitted() > 0;
         self.uncommitted.update(has_uncommitted.then(|| consensus.commit_index() + 1), now);
-        self.worker.measure(oldest_read, facts);
+        self.worker.measure(oldest_read, has_missed_upgrade, facts);
         self.rate.update(facts.machine.state().calls, now);
     }
 

@@ -28,7 +28,7 @@ pub(crate) enum NotReady {
     SpareWitness,
     CatchingUp,
     NoMember,
-    /// It waits for its removal, and then joins again.
+    /// Its store is damaged or differs. It waits for its removal, and then joins again.
     DiscardsStore,
     /// At the leader: a voter is leaving, and without it these are missing for a quorum.
     NeedsLeavingVoter(Vec<Address>),

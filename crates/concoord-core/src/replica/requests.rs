@@ -107,8 +107,9 @@ impl Requests {
     ) {
         // The client has given up this connection, and the request is late. It must not divert the
         // reply from the copy on the new connection.
-        if let Request::Call(Call { session, .. }) | Request::Cancel(CallId { session, .. }) =
-            request
+        if let Request::Call(Call { session, .. })
+        | Request::Cancel(CallId { session, .. })
+        | Request::Close(session) = request
             && self.activity.has_moved_from(session, connection)
         {
             return actions.push(Action::Disconnect(connection));

@@ -78,6 +78,7 @@ use crate::replica::events::CodeAction;
 #[derive(Default)]
 pub(crate) struct Upgrades {
     preparation: Option<Preparation>,
+    has_missed_last: bool,
 }
 
 /// The two parts of a migration.
@@ -103,7 +104,9 @@ impl Upgrades {
     /// snapshot.
     pub(crate) fn prepare(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let Some(migration) = facts.machine.pending_upgrade() else {
-            self.preparation = None;
+            if let Some(Preparation { stage, results, .. }) = self.preparation.take() {
+                self.has_missed_last = stage != Stage::Pause || !results.contains_key(&facts.id());
+            }
             return;
         };
         let (id, state) = (migration.id, facts.machine.state());
@@ -128,6 +131,11 @@ impl Upgrades {
         let timeout = if state.is_paused() { migration.timeout } else { Duration::MAX };
         let deadline = facts.now().saturating_add(timeout);
         self.preparation = Some(Preparation { id, stage, deadline, results });
+    }
+
+    /// Whether the last upgrade has ended before this replica had prepared for it.
+    pub(crate) const fn has_missed_last(&self) -> bool {
+        self.has_missed_last
     }
 
     /// A snapshot has replaced the hosted objects, which cancels their migration. Starts it again

@@ -10,8 +10,8 @@ use concoord_protocol::view::ReplicaId;
 
 use crate::replica::base::Facts;
 
-/// The limit of the lag right after an upgrade. A replica that has missed the upgrade migrates its
-/// objects only then, and clients should use the others meanwhile.
+/// The limit of the lag after an upgrade that this replica has missed. It migrates its objects only
+/// then, and clients should use the others meanwhile.
 const UPGRADE_LAG_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct WorkerLag {
     missing: Option<MissingWorker>,
     /// The code at the last measurement.
     code: Option<Arc<Code>>,
-    /// The last step that the worker had received when the code changed, until it has run that.
+    /// The last step that the worker had received at such an upgrade, until it has run that.
     upgraded_at: Option<u64>,
     /// The leader that last reported the progress of its worker, and the step up to which that
     /// worker has run everything.
@@ -94,12 +94,17 @@ impl WorkerLag {
     }
 
     /// Measures the progress of the worker. `oldest_read` is its first unfinished read.
-    pub(super) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
+    pub(super) fn measure(
+        &mut self,
+        oldest_read: Option<u64>,
+        has_missed_upgrade: bool,
+        facts: Facts<'_>,
+    ) {
         let (undone, last) = facts.machine.steps().numbers();
         let first = undone.into_iter().chain(oldest_read).min();
         let code = facts.machine.code();
         if self.code.replace(Arc::clone(code)).is_some_and(|before| !Arc::ptr_eq(&before, code)) {
-            self.upgraded_at = Some(last);
+            self.upgraded_at = has_missed_upgrade.then_some(last);
         }
         self.upgraded_at.take_if(|step| undone.is_none_or(|undone| undone > *step));
         let marks = &mut self.marks;

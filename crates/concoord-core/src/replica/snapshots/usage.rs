@@ -108,7 +108,7 @@ impl UsageMeter {
         }
         // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
         let saves_large_object = !is_failing
-            && checkpoints.has_saved_large_record()
+            && checkpoints.saves_large_record()
             && summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
         let feared = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
         let level = |usage| Some(Excess::of(usage, state.quotas.limits?)?.refusing);
