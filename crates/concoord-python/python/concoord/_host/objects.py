@@ -257,6 +257,9 @@ class Objects:
             # The copy must be what a later load gives, whatever the dump has drawn.
             with Apart():
                 return pickled, Loaded.load(hosted, pickled)
+        except MemoryError:
+            # Other replicas may succeed, and load the object again. So this worker must end.
+            raise
         except BaseException as error:
             message = f"{_described(key)} can't be pickled: {describe(error)}"
             raise UnsavedError(message) from None
