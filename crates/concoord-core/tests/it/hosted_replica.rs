@@ -475,7 +475,9 @@ fn session_that_acknowledges_no_replies_expires() {
 fn expiry_of_a_session_is_proposed_once() {
     let mut harness = Harness::new(5);
     exceed_reply_limit(&mut harness);
+    // The other sessions move to the first four connections.
     harness.sessions.rotate_left(1);
+    (2..=5).for_each(|number| harness.step(Event::Disconnected(ConnectionId(number))));
     harness.fill(4);
     harness.advance(Duration::from_secs(3));
     let ends = harness.notes.iter().filter(|text| text.contains("does not acknowledge replies"));
