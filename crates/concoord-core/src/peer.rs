@@ -61,7 +61,8 @@ pub enum PeerMessage {
 /// Messages by which a replica learns whether the checkpoint at an index crashes only its own worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckpointMessage {
-    /// It has crashed the worker of the sender twice. The receiver answers once its own has ended it.
+    /// The checkpoint has crashed the sender's worker twice. The receiver answers once its own worker has
+    /// a result.
     Crashed(u64),
     /// The sender has completed it, or a later one.
     Completed(u64),

@@ -253,6 +253,7 @@ impl<'py> Service<'py> {
             let arguments = (self.records()?, keeps_objects);
             self.host.object = self.host.object.call_method1("with_store", arguments)?;
             self.host.refresh()?;
+            self.growth.has_grown(Instant::now());
         }
         Ok(())
     }
@@ -412,6 +413,8 @@ impl<'py> Service<'py> {
         self.write()?;
         // Which objects this checkpoint loads again depends on how the last one has ended.
         self.finish_snapshots(|snapshot| snapshot.has_changes)?;
+        // Otherwise a crash at this checkpoint would be blamed on that one.
+        self.write()?;
         self.use_store(true)?;
         let (id, pipe) = (SnapshotId::Core(number), self.pipe()?);
         let mut snapshot = Snapshot::start(id, &pipe, |to, status| {

@@ -41,8 +41,8 @@ impl Journal {
         }
         let work = work?;
         let is_repeated = self.crashed_work.replace(work) == Some(work);
-        // The worker may have been further than its answers. A suspect waits for those, so the next
-        // crash shows the cause.
+        // A later call may be the cause, since the worker collects its answers. Suspects are sent only
+        // after all earlier answers, so the next crash shows which it is.
         let later_call = progress.awaited.iter().find_map(|awaited| {
             let &Awaited::Calls { first, last, .. } = awaited else { return None };
             self.requests.first_call(&(first..=last))
@@ -122,7 +122,7 @@ impl Journal {
     /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
     pub(super) fn skip_checkpoint(&mut self, number: u64) -> Option<Event> {
         self.failed = false;
-        // A skipped call may have let another worker start.
+        // If a skipped call has let a new worker start, that one may have received this checkpoint.
         self.progress.is_invalid |= self.checkpoint_of(SnapshotId::Core(number)).is_some();
         self.requests.remove_state(SnapshotId::Core(number));
         let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());

@@ -38,6 +38,7 @@ mod usage;
 mod version1;
 mod witness_log;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use concoord_protocol::error::ExternalError;
@@ -87,8 +88,10 @@ pub(crate) struct Snapshots {
     /// Whether the store is opening a view.
     is_opening: bool,
     failure: Option<Failure>,
-    /// The index of the last checkpoint that has failed, or crashed the worker.
-    failed_index: u64,
+    /// The checkpoints that have crashed the worker, since the last complete one.
+    crashed_indexes: BTreeSet<u64>,
+    /// The last checkpoint that the worker has ended, with any result.
+    ended_index: u64,
     crashed: Option<CrashedCheckpoint>,
     witness_log: WitnessLog,
 }
@@ -177,7 +180,7 @@ impl Snapshots {
             self.summaries = view.summaries();
         }
         (self.preferred_index, self.required_index, self.failure) = (0, 0, None);
-        (self.failed_index, self.crashed) = (0, None);
+        (self.crashed_indexes, self.ended_index, self.crashed) = (BTreeSet::new(), 0, None);
         self.keep_log(parts);
     }
 
@@ -262,7 +265,10 @@ impl Snapshots {
 
     /// The worker has many changed objects.
     pub(crate) fn worker_is_due(&mut self, facts: Facts<'_>) {
-        self.checkpoints.worker_is_due(facts);
+        // After a failure, checkpoints are repeated at their own pace.
+        if self.failure.is_none() {
+            self.checkpoints.worker_is_due(facts);
+        }
     }
 
     /// The worker has ended its part of the checkpoint with that number.
@@ -272,11 +278,15 @@ impl Snapshots {
         saved: SavedChanges,
         parts: &mut Capturing<'_>,
     ) {
-        // A worker has passed it after all: a call was skipped, or the code has changed.
-        self.crashed.take_if(|crashed| crashed.number <= number);
+        // The crashed checkpoint has ended after all, because a call was skipped or the code has changed.
+        if let Some(crashed) = self.crashed.take_if(|crashed| crashed.number <= number) {
+            self.crashed_indexes.remove(&crashed.index);
+        }
+        self.ended_index = self.checkpoints.index_of(number).unwrap_or(self.ended_index);
         match saved {
             SavedChanges::Complete(tables, changes) => {
                 self.set_failure(None, parts);
+                self.crashed_indexes.clear();
                 self.checkpoints.complete(number, tables, changes);
             }
             SavedChanges::Incomplete => {
@@ -284,7 +294,6 @@ impl Snapshots {
                 self.checkpoints.want(parts.machine.state().last_checkpoint);
             }
             SavedChanges::Failed(reason) => {
-                self.failed_index = self.checkpoints.index_of(number).unwrap_or_default();
                 self.checkpoints.abandon(number);
                 self.set_failure(Some(&reason), parts);
                 self.refuse_backups(&reason, parts);

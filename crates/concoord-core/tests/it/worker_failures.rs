@@ -111,6 +111,23 @@ fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
     }
 }
 
+/// The others reload their objects, although they can't save one of them.
+#[test]
+fn checkpoint_that_only_fails_elsewhere_is_not_skipped() {
+    for seed in 0..4 {
+        let mut world = with_sets(seed, 3);
+        world.run_for(SECOND);
+        let lost = world.follower();
+        let before = world.id(lost);
+        (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([lost].into(), 100);
+        world.add_client(100);
+        world.wait_for(30 * SECOND, |world| world.id(lost) != before);
+        (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([].into(), 0);
+        world.wait_for(90 * SECOND, World::is_complete);
+        recover_and_check(&mut world);
+    }
+}
+
 #[test]
 fn calls_continue_if_all_workers_crash_at_checkpoints() {
     for seed in 0..6 {

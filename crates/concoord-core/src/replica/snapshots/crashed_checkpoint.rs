@@ -6,10 +6,10 @@
 //!
 //! 1. The worker stops at the checkpoint. The replica asks the other voters with objects how it has
 //!    ended there, again and again.
-//! 2. A voter that has completed it, or a later one, says so. The replica joins again, and copies the
-//!    state.
-//! 3. If it has failed on all voters that are not silent, the replica skips it. So it does after the
-//!    time that a worker may lag, if no voter has completed it.
+//! 2. A voter whose worker has loaded its objects again there says so, even if it could not save all
+//!    of them. The replica joins again, and copies the state.
+//! 3. The replica skips the checkpoint once it has crashed the workers of all voters that respond, or
+//!    after `worker_timeout` if none has completed it. Without a leader it waits.
 //!
 //! A voter that was silent or slow may complete a checkpoint that was skipped here. Only the
 //! divergence check finds the results of that.
@@ -27,10 +27,10 @@ use crate::replica::events::{Action, WorkerAction};
 
 pub(super) struct CrashedCheckpoint {
     pub(super) number: u64,
-    index: u64,
+    pub(super) index: u64,
     /// When it was reported, or a voter last said that it has completed it.
     since: Duration,
-    /// The voters on which it has failed, too.
+    /// The voters whose workers it crashes, too.
     failed_on: BTreeSet<ReplicaId>,
 }
 
@@ -40,7 +40,7 @@ impl Snapshots {
         // `None` if a snapshot has replaced the state since.
         let Some(index) = self.checkpoints.index_of(number) else { return };
         actions.note(Level::ERROR, format!("the checkpoint at {index} crashed the worker twice"));
-        self.failed_index = self.failed_index.max(index);
+        self.crashed_indexes.insert(index);
         let (since, failed_on) = (facts.now(), BTreeSet::new());
         self.crashed = Some(CrashedCheckpoint { number, index, since, failed_on });
     }
@@ -48,9 +48,13 @@ impl Snapshots {
     /// Asks the voters that may complete the crashed checkpoint. Skips it if there are none.
     pub(crate) fn ask_or_skip(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let Some(crashed) = &self.crashed else { return };
-        let is_open = |id: &ReplicaId| !crashed.failed_on.contains(id) && !facts.is_silent(*id);
-        let open: Vec<_> = facts.other_voters_with_objects().filter(is_open).collect();
-        if open.is_empty() || facts.now() > crashed.since + facts.config.worker_timeout {
+        let others = facts.other_voters_with_objects();
+        let open: Vec<_> = others.filter(|id| !crashed.failed_on.contains(id)).collect();
+        // Followers are silent to each other until they are asked.
+        let waited = facts.now().saturating_sub(crashed.since);
+        let is_gone = |id: &ReplicaId| waited > facts.config.dead_timeout && facts.is_silent(*id);
+        let is_decided = open.iter().all(is_gone) || waited > facts.config.worker_timeout;
+        if is_decided && facts.has_serving_leader() {
             actions.push(Action::Worker(WorkerAction::Skip(crashed.number)));
             self.crashed = None;
         } else {
@@ -68,11 +72,13 @@ impl Snapshots {
         actions: &mut Actions,
     ) -> bool {
         match (message, &mut self.crashed) {
-            (CheckpointMessage::Crashed(index), _) if self.checkpoints.has_completed(index) => {
-                actions.send(from, PeerMessage::Checkpoint(CheckpointMessage::Completed(index)));
-            }
-            (CheckpointMessage::Crashed(index), _) if index <= self.failed_index => {
+            (CheckpointMessage::Crashed(index), _) if self.crashed_indexes.contains(&index) => {
                 actions.send(from, PeerMessage::Checkpoint(CheckpointMessage::Failed(index)));
+            }
+            (CheckpointMessage::Crashed(index), _)
+                if index <= self.ended_index || self.checkpoints.has_completed(index) =>
+            {
+                actions.send(from, PeerMessage::Checkpoint(CheckpointMessage::Completed(index)));
             }
             (CheckpointMessage::Completed(index), Some(crashed)) if index == crashed.index => {
                 crashed.since = facts.now();
