@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::backend::{Record, StoreError, TableId};
 
 /// See [`Summary::large_bytes`].
-pub const LARGE_VALUE_BYTES: usize = 1 << 20;
+pub const LARGE_VALUE_BYTES: usize = 896 << 10;
 
 /// Tables by their names.
 pub type Tables = BTreeMap<String, Table>;
@@ -85,7 +85,7 @@ pub struct Summary {
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
-    /// Bytes of the values above 1 MiB. The worker may keep their objects in memory for good.
+    /// Bytes of the values above 896 KiB. The worker may keep their objects in memory for good.
     pub large_bytes: u64,
     /// The sum of the hashes of their keys and versions. Replicas compare it. They can't compare
     /// values, since equal objects may have different encodings.

@@ -299,9 +299,9 @@ impl Checkpoints {
         (self.latest() == self.stored()).then_some(self.schedule.bytes)
     }
 
-    /// Whether the worker is busy with a checkpoint, and the last one had a large record.
+    /// Whether a checkpoint is under way, and the last one had a large record.
     pub(super) fn saves_large_record(&self) -> bool {
-        !self.open.is_empty() && self.schedule.largest_record > LARGE_VALUE_BYTES
+        self.latest() != self.stored() && self.schedule.largest_record > LARGE_VALUE_BYTES
     }
 
     /// Returns the indexes that the store has or will get, in order.

@@ -19,7 +19,15 @@ from typing import TYPE_CHECKING
 from concoord._host import waits as _waits
 from concoord._host.determinism import Apart
 from concoord._host.object_waits import ObjectWaits
-from concoord._host.records import HEADER, LARGE, LARGE_BYTES, OBJECT, Header, Loaded
+from concoord._host.records import (
+    HEADER,
+    LARGE,
+    LARGE_BYTES,
+    OBJECT,
+    STILL_LARGE_BYTES,
+    Header,
+    Loaded,
+)
 from concoord._host.state import UnsavedError, describe, fork, report
 
 if TYPE_CHECKING:
@@ -242,7 +250,7 @@ class Objects:
     def _save_large(self, key: Key, loaded: Loaded) -> bool:
         """Return False if the object is no longer large. This runs in the forked process."""
         pickled, copy = self._round_trip(key, loaded)
-        if len(pickled) < LARGE_BYTES // 2 or copy.has_sets():
+        if len(pickled) <= STILL_LARGE_BYTES or copy.has_sets():
             return False
         del copy
         self._records.set(key[0], OBJECT + key[1].encode(), loaded.version, pickled + LARGE)
@@ -258,8 +266,9 @@ class Objects:
             with Apart():
                 return pickled, Loaded.load(hosted, pickled)
         except MemoryError:
-            # Other replicas may succeed, and load the object again. So this worker must end.
-            raise
+            # Other replicas may succeed, and load the object again. So this process must end.
+            message = f"{_described(key)} can't be pickled in the memory that is left"
+            raise MemoryError(message) from None
         except BaseException as error:
             message = f"{_described(key)} can't be pickled: {describe(error)}"
             raise UnsavedError(message) from None

@@ -33,6 +33,9 @@ DUE_KEY, SESSION_KEY = struct.Struct(">cQ"), struct.Struct(">cQQ")
 LARGE_BYTES = 1 << 20
 """An object above this size that has no sets is *large*: it is not loaded again at a checkpoint."""
 
+STILL_LARGE_BYTES = 896 << 10
+"""It stays large while it has more than this. The memory quota counts records from this size on."""
+
 RECORD_BYTES_MAX = (1 << 32) - 1
 
 NO_KEYS: frozenset[bytes] = frozenset()

@@ -96,7 +96,7 @@ class StoreHost(Host):
         self._has_overdue_timers, due = False, self._overdue()
         if due is not None and self._strikes != Strikes() and self._awaits_sweep(due):
             # Its share of the sweep would run before its timer, and so share the blame.
-            due = None
+            self._has_overdue_timers, due = not skips_first, None
         self._defers_sweep = due is not None and self._strikes.timers > 0
         if skips_first:
             if due is not None and self._strikes.blame_timer():
@@ -392,7 +392,8 @@ class StoreHost(Host):
         """End a session in its next objects of a class. Return whether none is left."""
         keys = self._objects_of(class_name, SESSION_KEY.pack(SESSION, session, 0)[:-8])
         self._objects.fetch(keys)
-        # Earlier sessions come first. Later ones wait for their turn, since they may crash workers.
+        # A session that has just ended comes after those in `ending`. One in `ending` must not run
+        # the work of later ones, which may crash workers.
         is_latest = session not in self._objects.header(class_name).ending
         for key in sorted(set(keys)):
             if is_latest:
