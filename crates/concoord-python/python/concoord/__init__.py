@@ -27,6 +27,7 @@ from concoord._client.proxy import (
 )
 from concoord._client.session import Session
 from concoord._concoord import __version__, before_fork, close_all
+from concoord._host.other_objects import atomic, get, object_name, remove_self
 from concoord._host.waits import call_later, call_when_lost, cancel_later, log_time, wake
 from concoord._mark import readonly
 
@@ -38,16 +39,20 @@ __all__ = [
     "ProxyType",
     "Session",
     "__version__",
+    "atomic",
     "batch",
     "call_later",
     "call_when_lost",
     "cancel_later",
     "close",
     "connect",
+    "get",
     "holders",
     "log_time",
+    "object_name",
     "proxy_for",
     "readonly",
+    "remove_self",
     "text",
     "wake",
 ]

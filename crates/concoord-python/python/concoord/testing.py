@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.proxy import Proxy
+from concoord._host.local_objects import LocalObjects
 from concoord._interface import module_name
 from concoord._tools.findings import checking
 from concoord.proxy import Counter
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-__all__ = ["Cluster", "Replica"]
+__all__ = ["Cluster", "LocalObjects", "Replica"]
 
 COUNTER = "concoord.object.counter.Counter"
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"

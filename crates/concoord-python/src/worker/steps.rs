@@ -160,7 +160,11 @@ impl<'py> Host<'py> {
         if self.object.call_method1("exists", (class, name))?.is_truthy()? {
             let is_create = Operation::of(&call.method) == Some(Operation::Create);
             let finder = if is_create { intern!(py, "creator") } else { intern!(py, "method") };
-            return self.call(finder, call);
+            // Nor may it create other objects.
+            self.object.setattr("may_create", false)?;
+            let outcome = self.call(finder, call);
+            self.object.setattr("may_create", true)?;
+            return outcome;
         }
         // The log contains a read if that acknowledges replies.
         let read = self.object.call_method1("method_for_read", (class, name, &call.method));

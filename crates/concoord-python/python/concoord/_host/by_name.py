@@ -265,7 +265,7 @@ def _values(form: Format, names: Names, state: Any) -> Values:
 def _set_values(instance: Any, values: Values) -> None:
     """Set attributes without running code of the class, as pickle does."""
     cls: Any = type(instance)
-    fields, slots = fields_of(cls) or {}, _slots_of(cls)
+    fields, slots = fields_of(cls) or {}, slots_of(cls)
     if FIELDS_SET in values or FIELDS_SET in slots:
         _adapt_to_model(cls, values)
     if CACHED_HASH in slots:
@@ -369,7 +369,8 @@ def _change(cls: Any, old: Names) -> Change:
 
 
 @functools.cache
-def _slots_of(cls: type) -> dict[str, MemberDescriptorType]:
+def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
+    """Return the slots of a class and its bases."""
     return {
         name: attribute
         for base in reversed(cls.__mro__)
@@ -381,7 +382,7 @@ def _slots_of(cls: type) -> dict[str, MemberDescriptorType]:
 def _stores(instance: Any, name: str) -> bool:
     """Return whether the instance itself has a value for an attribute."""
     cls: Any = type(instance)
-    if name in _slots_of(cls):
+    if name in slots_of(cls):
         return hasattr(instance, name)
     return name in getattr(instance, "__dict__", ())
 

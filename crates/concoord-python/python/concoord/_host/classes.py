@@ -61,9 +61,9 @@ class HostedClass:
         finally:
             determinism.end()
 
-    def create_separate(self) -> Any:
+    def create_separate(self, name: str = "") -> Any:
         """Create an object that is not part of the state, or not yet."""
-        with _waits.separate():
+        with _waits.separate(name):
             return self.create()
 
     def digest(self, instance: Any) -> bytes:

@@ -107,6 +107,11 @@ def loading(code: Code) -> Iterator[None]:
         _loading = None
 
 
+def is_loading() -> bool:
+    """Return whether the hosted classes are being imported."""
+    return _loading is not None
+
+
 def begin(index: int, time_ms: int) -> None:
     """Begin a log entry. From now on, non-deterministic operations are refused."""
     global _index, _time_ns, _guarded, _in_step

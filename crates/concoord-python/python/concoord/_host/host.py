@@ -58,7 +58,7 @@ class Host(abc.ABC):
 
     def method(self, class_name: str, name: str, method: str) -> Any:
         """Return a method of the object of this step. Create the object if it does not exist."""
-        key = (class_name, name)
+        key, _waits.current().name = (class_name, name), name
         instance = self._peek(key)
         if instance is None:
             instance = self._create(key)
@@ -69,7 +69,7 @@ class Host(abc.ABC):
 
     def creator(self, class_name: str, name: str, _method: str) -> Any:
         """Return the function that creates an object with arguments if it does not exist."""
-        key = (class_name, name)
+        key, _waits.current().name = (class_name, name), name
         return functools.partial(self._init, key) if self._peek(key) is None else _exists
 
     def method_for_read(self, class_name: str, name: str, method: str) -> Any:
@@ -80,9 +80,9 @@ class Host(abc.ABC):
         hosted = self._classes[class_name]
         if method not in hosted.read_only:
             return None
-        instance = self._peek((class_name, name))
+        instance, _waits.current().name = self._peek((class_name, name)), name
         if instance is None:
-            with _waits.separate():
+            with _waits.separate(name):
                 instance = hosted.cls()
         return hosted.method(instance, method)
 
@@ -138,7 +138,7 @@ class Host(abc.ABC):
         if instance is None:
             return
         waits = _waits.current()
-        waits.step = None
+        waits.step, waits.name = None, key[1]
         try:
             try:
                 getattr(instance, method)(*args, **kwargs)

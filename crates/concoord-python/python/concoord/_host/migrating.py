@@ -45,7 +45,7 @@ def migrate_all(
     """
     waits, draws = _waits.current(), determinism.draws
     for key, key_in_waits, instance, _ in objects:
-        waits.key, draws.step = key_in_waits, ("migration", key)
+        waits.key, waits.name, draws.step = key_in_waits, key[1], ("migration", key)
         migrate(instance, key[1])
     # An object that is migrated alone must not get the same defaults as all others.
     own = [key for key, key_in_waits, _, _ in objects if key != key_in_waits]

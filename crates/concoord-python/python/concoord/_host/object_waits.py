@@ -27,8 +27,13 @@ class ObjectWaits(Waits):
         """The calls of `call_when_lost`, by their numbers. Each has its session as `due`."""
         super().__init__()
         if state is not None:
-            self._parked, self._timers, self._owned, self._lost, self.last_number = state
-            self._reset_step()
+            self.restore(state)
+
+    def restore(self, state: tuple[Any, ...] | None) -> None:
+        """Replace the contents by what `state` has returned."""
+        state = state or ({}, [], {}, {}, 0)
+        self._parked, self._timers, self._owned, self._lost, self.last_number = state
+        self._reset_step()
 
     @classmethod
     def split(cls, shared: Waits) -> Callable[[Key], ObjectWaits]:

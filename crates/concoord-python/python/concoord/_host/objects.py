@@ -16,6 +16,7 @@ import gc
 import itertools
 from typing import TYPE_CHECKING
 
+from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.determinism import Apart
 from concoord._host.object_waits import ObjectWaits
@@ -74,7 +75,8 @@ class Objects:
         self._headers: dict[str, tuple[Header, bytes | None]] = {}
         self._forked: dict[Key, Loaded] = {}
         self._dropped_size = 0
-        gc.set_threshold(YOUNG_CONTAINERS_MAX)
+        if _version.is_worker:
+            gc.set_threshold(YOUNG_CONTAINERS_MAX)
 
     def header(self, class_name: str) -> Header:
         """Return the header of a class. The next checkpoint saves changes of it."""
@@ -264,7 +266,7 @@ class Objects:
                 pickled = loaded.dump(hosted)
             # The copy must be what a later load gives, whatever the dump has drawn.
             with Apart():
-                return pickled, Loaded.load(hosted, pickled)
+                return pickled, Loaded.load(hosted, key[1], pickled)
         except MemoryError:
             # Other replicas may succeed, and load the object again. So this process must end.
             message = f"{_described(key)} can't be pickled in the memory that is left"
@@ -276,7 +278,7 @@ class Objects:
     def _load(self, key: Key, record: tuple[int, bytes]) -> Loaded:
         try:
             with Apart(), _waits.separate():
-                loaded = Loaded.load(self._classes[key[0]], record[1])
+                loaded = Loaded.load(self._classes[key[0]], key[1], record[1])
         except BaseException as error:
             # Other replicas may have the object in memory, so this must not end the call.
             self._records.stop_replica(f"{_described(key)} can't be loaded: {describe(error)}")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    Hook = Callable[[Any], Any]
+    Hook = Callable[[Any], Any] | dict[Any, Any]
 
 PROTOCOL = 5
 
@@ -29,7 +29,7 @@ HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 
 
 def dumps(value: Any, **hooks: Hook) -> bytes:
-    """Pickle a value, however deep it is. `hooks` replace methods of `pickle.Pickler`."""
+    """Pickle a value, however deep it is. `hooks` replace attributes of `pickle.Pickler`."""
     try:
         return _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
     except RecursionError:

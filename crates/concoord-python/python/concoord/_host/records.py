@@ -73,12 +73,6 @@ class Loaded:
         """Return what the record contains."""
         return hosted.serializer.to_value(self.instance), self.waits.state(), self.sessions_seen
 
-    @classmethod
-    def from_value(cls, hosted: HostedClass, value: Any) -> Loaded:
-        """Return the object for the result of `value`."""
-        instance, waits, sessions_seen = value
-        return cls(hosted.serializer.from_value(instance), ObjectWaits(waits), sessions_seen)
-
     def dump(self, hosted: HostedClass) -> bytes:
         """Return the pickle of the object."""
         pickled = pickling.dumps(self.value(hosted))
@@ -88,9 +82,12 @@ class Loaded:
         return pickled
 
     @classmethod
-    def load(cls, hosted: HostedClass, pickled: bytes) -> Loaded:
+    def load(cls, hosted: HostedClass, name: str, pickled: bytes) -> Loaded:
         """Return the object in a pickle. Bytes after its end are ignored."""
-        loaded = cls.from_value(hosted, pickle.loads(pickled))  # noqa: S301 - from a replica
+        instance, waits, sessions_seen = pickle.loads(pickled)  # noqa: S301 - from a replica
+        loaded = cls(
+            hosted.serializer.from_value(instance, name), ObjectWaits(waits), sessions_seen
+        )
         loaded.size = len(pickled)
         return loaded
 

@@ -25,8 +25,8 @@ DEPTH_MAX = 32
 class ObjectSerializer:
     """Converts the objects of a class to values that can be pickled, and back."""
 
-    def __init__(self, cls: type, create: Callable[[], Any]) -> None:
-        """Store the class, and a function that creates a new object of it."""
+    def __init__(self, cls: type, create: Callable[[str], Any]) -> None:
+        """Store the class, and a function that creates a new object with a name."""
         self._class = cls
         self._create = create
         has_snapshot, has_restore = hasattr(cls, SNAPSHOT), hasattr(cls, RESTORE)
@@ -41,10 +41,10 @@ class ObjectSerializer:
         # The tuple marks the format: an upgrade may add the hooks to a class.
         return (getattr(instance, SNAPSHOT)(),) if self._has_hooks else instance
 
-    def from_value(self, value: Any) -> Any:
+    def from_value(self, value: Any, name: str = "") -> Any:
         """Return the object for a value that `to_value` returned."""
         if type(value) is tuple:
-            instance = self._create()
+            instance = self._create(name)
             getattr(instance, RESTORE)(*value)
             return instance
         if type(value) is not self._class:

@@ -73,7 +73,7 @@ class StoreHost(Host):
 
     def with_store(self, records: Records, keeps_objects: bool) -> StoreHost:
         """Return this host, or one that has only what the store has."""
-        return self if keeps_objects else StoreHost(self._classes, records)
+        return self if keeps_objects else type(self)(self._classes, records)
 
     def adopt(self, key: Key, instance: Any, waits: ObjectWaits) -> None:
         """Take over an object that has no record yet."""
@@ -290,14 +290,16 @@ class StoreHost(Host):
         hosted = self._classes[class_name]
         classes = {self._classes[old].cls: new for old, new in renamed.items()}
 
-        def exported(record: tuple[int, bytes]) -> tuple[int, bytes]:
+        def exported(name: str, record: tuple[int, bytes]) -> tuple[int, bytes]:
             with determinism.Apart(), _waits.separate():
-                value = Loaded.load(hosted, record[1]).value(hosted)
+                value = Loaded.load(hosted, name, record[1]).value(hosted)
                 return record[0], Export(value, classes).dumps()
 
         def write(pipe: Pipe) -> None:
             header, *objects = found
-            page = {name: it and exported(it) for name, it in zip(names, objects, strict=True)}
+            page = {
+                name: it and exported(name, it) for name, it in zip(names, objects, strict=True)
+            }
             pipe.write(pickle.dumps((renamed.get(class_name, class_name), header, page)))
 
         return fork(write, to, status)
@@ -321,8 +323,8 @@ class StoreHost(Host):
                 determinism.end()
                 self._draws.step = ("loading", key)
                 with restoring(f"the {hosted.cls.__name__} object {name!r:.200}"):
-                    new = Loaded.load(hosted, record[1])
-                new.version, new.waits.clock = record[0], clock_ms
+                    new = Loaded.load(hosted, name, record[1])
+                new.version, new.waits.clock, new.waits.name = record[0], clock_ms, name
                 _waits.set_current(new.waits)
                 determinism.begin(upgrade, time_ms)
                 objects = [(key, OWN, new.instance, sample)]
@@ -345,7 +347,7 @@ class StoreHost(Host):
         if loaded.entry != self._entry:
             loaded.entry, loaded.version = self._entry, self._index
             loaded.last_old_timer = waits.last_number
-        waits.step, waits.key, waits.clock = None, OWN, self._clock
+        waits.step, waits.key, waits.clock, waits.name = None, OWN, self._clock, key[1]
         return loaded.instance
 
     def _leave(self) -> None:
@@ -355,12 +357,15 @@ class StoreHost(Host):
         (key, loaded), self._current = self._current, None
         _waits.set_current(self._nobody)
         waits = loaded.waits
-        for command, value in waits.take_ended():
-            self._ended.append((command.client.session, command.clientcommandnumber, value))
+        self._collect_ended(waits)
         if waits.has_sessions():
             self._with_sessions.add(key)
         if self._due is not None:
             self._due.update(key, loaded)
+
+    def _collect_ended(self, waits: _waits.Waits) -> None:
+        for command, value in waits.take_ended():
+            self._ended.append((command.client.session, command.clientcommandnumber, value))
 
     def _peek(self, key: Key) -> Any:
         loaded = self._objects.find(key)

@@ -10,3 +10,6 @@ V1, V2 = 1, 2
 """The versions of the releases 2.0 and 2.1."""
 
 current = V1
+
+is_worker = False
+"""Whether this process is a worker. Clients and tests import hosted classes, too."""

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._host import determinism, pickling, version
 from concoord._host import waits as _waits
+from concoord._host.atomic_host import AtomicHost
 from concoord._host.classes import LOST_HOOK, Classes
 from concoord._host.export import Export
 from concoord._host.host import Host
 from concoord._host.migrating import migrate_all, restoring
 from concoord._host.object_waits import ObjectWaits
 from concoord._host.state import fork, open_pipe
-from concoord._host.store_host import StoreHost
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -59,12 +59,12 @@ class BlockHost(Host):
         self.passes_commands = any(hosted.with_command for hosted in self._classes.values())
         return code
 
-    def with_store(self, records: Records, keeps_objects: bool) -> StoreHost:
+    def with_store(self, records: Records, keeps_objects: bool) -> AtomicHost:
         """Return the host that replaces this one."""
         self.set_version(max(version.current, version.V2))
         self._classes.pop("", None)
         waits = ObjectWaits.split(_waits.current())
-        host = StoreHost(self._classes, records)
+        host = AtomicHost(self._classes, records)
         while keeps_objects and self._objects:
             key, instance = self._objects.popitem()
             host.adopt(key, instance, waits(key))
@@ -240,7 +240,9 @@ class BlockHost(Host):
 
     def _from_value(self, value: Any) -> State:
         values, waits = value
-        return {key: self._classes[key[0]].serializer.from_value(it) for key, it in values}, waits
+        return {
+            key: self._classes[key[0]].serializer.from_value(it, key[1]) for key, it in values
+        }, waits
 
     def _convert_keys(self) -> None:
         """Give the objects the keys of version 2, if that is the cluster version."""

@@ -107,6 +107,8 @@ class Waits:
         self.clock = 0
         self.step: tuple[Any, ...] | None = None
         self.key: Any = None
+        self.name = ""
+        """The name of the current object."""
 
     @property
     def command(self) -> Command | None:
@@ -327,14 +329,14 @@ def set_current(waits: Waits) -> None:
 
 
 @contextlib.contextmanager
-def separate() -> Iterator[None]:
+def separate(name: str = "") -> Iterator[None]:
     """Use separate `Waits` in a `with` block, for an object that is not part of the state.
 
     Its constructor may then set timers, which never fire.
     """
     global _current
     previous, _current = _current, Waits()
-    _current.key = previous.key or ("", "")
+    _current.key, _current.name = previous.key or ("", ""), name
     try:
         yield
     finally:

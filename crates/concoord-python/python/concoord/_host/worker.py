@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._host import determinism
+from concoord._host import determinism, version
 from concoord._host.version1 import BlockHost
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
@@ -53,6 +53,7 @@ def main() -> None:
     with open(os.devnull, "rb") as devnull:  # noqa: PTH123
         os.dup2(devnull.fileno(), 0)
     determinism.install()
+    version.is_worker = True
     worker.serve(BlockHost())
 
 

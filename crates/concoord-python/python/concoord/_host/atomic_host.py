@@ -1,0 +1,313 @@
+"""Lets a method call other objects within its step, and undoes an atomic method that fails.
+
+All objects share one log and one worker, so nothing runs between the calls of a step. Only the undo
+takes work:
+
+1. An atomic method opens a savepoint. So does each one that it calls.
+2. Before a call may change an object, the innermost savepoint pickles it, unless it has already.
+3. If the method succeeds, the savepoint around it takes over these pickles.
+4. If it raises, the pickles are loaded into the same objects. These still count as changed, so all
+   replicas load them again at the next checkpoint, whatever their caches were.
+
+A crash needs no undo: the cluster skips the whole step, and the next worker never runs it.
+
+An inner call runs no late timers or hooks of its object, as the call of a client would. They could
+see a state that the atomic method has only half changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pickle
+import sys
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from concoord._host import other_objects, pickling
+from concoord._host import waits as _waits
+from concoord._host.determinism import unguarded
+from concoord._host.host import removed_error
+from concoord._host.saved_object import SavedObject
+from concoord._host.state import describe
+from concoord._host.store_host import StoreHost
+from concoord.exception import BlockingReturn, QuotaError, UnblockingReturn
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from concoord._concoord import Records
+    from concoord._host.classes import Classes
+    from concoord._host.host import Step
+    from concoord._host.other_objects import Reference
+    from concoord._host.waits import Key
+
+T = TypeVar("T")
+
+DEPTH_MAX = 32
+"""How deeply inner calls may be nested."""
+
+OBJECTS_MAX = 10_000
+"""How many other objects one call may use. Those that it changes stay in memory."""
+
+NAME_BYTES_MAX = 1024
+"""The limit that replicas have for the names of objects."""
+
+IMMUTABLE = frozenset({str, int, float, bytes, bool, type(None)})
+
+
+class Savepoint(NamedTuple):
+    """What an atomic method needs to undo its effects."""
+
+    objects: dict[Key, SavedObject]
+    ended: int
+    """How many parked calls had ended before it."""
+    removed: list[Key]
+
+
+class AtomicHost(StoreHost):
+    """The objects of a worker, whose methods may call each other."""
+
+    def __init__(self, classes: Classes, records: Records) -> None:
+        """Start with the objects in the store."""
+        super().__init__(classes, records)
+        self._names = {hosted.cls: name for name, hosted in classes.items()}
+        self._savepoints: list[Savepoint] = []
+        self._callers: list[Key | None] = []
+        """The objects whose methods wait for an inner call; `None` for a read-only method."""
+        self._used: set[Key] = set()
+        self._removed: list[Key] = []
+        """The objects that have called `remove_self`, and whose methods have not ended."""
+        self.may_create = True
+        """False while a quota refuses new objects to the current step."""
+        other_objects.set_objects(self)
+
+    def begin_step(self, step: Step, /) -> None:
+        """Begin a step."""
+        if self._removed:
+            self._finish_removals()
+        super().begin_step(step)
+
+    def take_ended(self) -> list[tuple[int, int, Any]]:
+        """Return the parked calls that ended: session, sequence number, result or exception."""
+        self._finish_removals()
+        return super().take_ended()
+
+    def wake_at(self) -> int | None:
+        """Return when the next `wake` is due, or `None`."""
+        self._finish_removals()
+        return super().wake_at()
+
+    def method(self, class_name: str, name: str, method: str) -> Any:
+        """Return a method of the object of this step."""
+        # The log contains a read if that acknowledges replies.
+        if method in self._classes[class_name].read_only:
+            return self.method_for_read(class_name, name, method)
+        return super().method(class_name, name, method)
+
+    def method_for_read(self, class_name: str, name: str, method: str) -> Any:
+        """Return a read-only method, as `Host.method_for_read` does."""
+        self._leave()
+        if not self._callers:
+            self._used.clear()
+        return super().method_for_read(class_name, name, method)
+
+    def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
+        """Handle a `BlockingReturn` or `UnblockingReturn`, as `Host.blocking_outcome` does."""
+        if self._removed and isinstance(error, BlockingReturn):
+            raise removed_error(_waits.current().name)
+        return super().blocking_outcome(error)
+
+    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
+        super()._call_internally(key, method, *args, **kwargs)
+        self._finish_removals()
+
+    def _changing(self) -> Key | None:
+        """Return the object whose method is running, if that may change it."""
+        if self._current is None or _waits.current() is not self._current[1].waits:
+            return None
+        return self._current[0]
+
+    def _is_reading(self) -> bool:
+        return _waits.current() is self._nobody
+
+    def run_atomic(self, function: Callable[[], T]) -> T:
+        """Call a function, and undo its effects if it raises. Waiting is no failure."""
+        key = self._changing()
+        if key is None:
+            # It only reads, or its object is not part of the state.
+            return function()
+        if not self._savepoints:
+            self._used.clear()
+        with self._savepoint(key, _is_failure):
+            return function()
+
+    @contextlib.contextmanager
+    def _savepoint(self, key: Key, undoes: Callable[[BaseException], bool]) -> Iterator[None]:
+        """Undo a `with` block on the current object if it raises such an exception."""
+        waits = _waits.current()
+        step = waits.step
+        self._collect_ended(waits)
+        savepoint = Savepoint({}, len(self._ended), self._removed.copy())
+        self._savepoints.append(savepoint)
+        try:
+            self._save(key)
+            yield
+        except BaseException as error:
+            if undoes(error):
+                self._undo(savepoint)
+                self._resume(key, step)
+            raise
+        finally:
+            self._savepoints.pop()
+            for outer in self._savepoints[-1:]:
+                for each, saved in savepoint.objects.items():
+                    outer.objects.setdefault(each, saved)
+
+    def _save(self, key: Key) -> None:
+        objects = self._savepoints[-1].objects
+        if key in objects:
+            return
+        try:
+            objects[key] = SavedObject(self._classes[key[0]], self._objects.changed[key])
+        except Exception as error:
+            message = (
+                f"an atomic method can't use the object {key[1]!r:.200} of {key[0]}, which can't "
+                f"be pickled: {describe(error)}"
+            )
+            raise TypeError(message) from None
+
+    def _undo(self, savepoint: Savepoint) -> None:
+        self._leave()
+        for key, saved in savepoint.objects.items():
+            self._enter(key)
+            self._replace(key, saved.instance)
+            try:
+                saved.restore(key[1])
+            except BaseException as error:
+                # The cluster skips a step that ends its workers, which undoes it, too.
+                sys.stderr.write(f"an atomic method can't be undone: {describe(error)}\n")
+                os._exit(1)
+        self._leave()
+        del self._ended[savepoint.ended :]
+        self._removed = savepoint.removed
+
+    def _resume(self, key: Key, step: Step | None) -> None:
+        """Make an object the current one, in the same step."""
+        self._enter(key)
+        _waits.current().step = step
+
+    def check_get(self, cls: type, name: str) -> None:
+        """Raise an error if the running method can't use that object."""
+        if not self._is_reading() and not (self._savepoints and self._changing()):
+            message = "concoord.get needs a method with @concoord.atomic or @concoord.readonly"
+            raise RuntimeError(message)
+        if not isinstance(cls, type) or cls not in self._names:
+            message = (
+                f"concoord.get needs a hosted class, and {getattr(cls, '__name__', cls)!r:.200} is "
+                "none: `concoord upgrade` adds classes. Built-in objects are out of reach"
+            )
+            raise TypeError(message)
+        if not isinstance(name, str):
+            message = f"the name of an object is a str, not {type(name).__name__}"
+            raise TypeError(message)
+        if len(name.encode()) > NAME_BYTES_MAX:
+            message = f"the name of an object may have at most {NAME_BYTES_MAX} bytes"
+            raise ValueError(message)
+
+    def call_inner(self, reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a method of another object, or of the same one, as part of the running method."""
+        cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
+        self.check_get(cls, name)
+        key = self._names[cls], name
+        self._check_call(key, method)
+        caller, waits = self._changing(), _waits.current()
+        step, caller_name = waits.step, waits.name
+        args, kwargs = _copy(args, *args), _copy(kwargs, *kwargs.values())
+        self._callers.append(caller)
+        try:
+            if method in self._classes[key[0]].read_only:
+                result = self.method_for_read(*key, method)(*args, **kwargs)
+            else:
+                result = self._call_changing(key, method, step, (args, kwargs))
+            return _copy(result, result)
+        finally:
+            self._callers.pop()
+            if caller is None:
+                waits.name = caller_name
+            else:
+                if key in self._removed and key != caller and key not in self._callers:
+                    self._removed.remove(key)
+                    self.remove(*key)
+                self._resume(caller, step)
+
+    def _check_call(self, key: Key, method: str) -> None:
+        hosted = self._classes[key[0]]
+        if method not in hosted.callables:
+            message = f"{key[0]} has no public method '{method}'"
+            raise AttributeError(message)
+        if self._is_reading() and method not in hosted.read_only:
+            message = f"a read-only method can't call {key[0]}.{method}, which is not read-only"
+            raise RuntimeError(message)
+        if len(self._callers) == DEPTH_MAX:
+            message = f"calls through concoord.get may be nested at most {DEPTH_MAX} deep"
+            raise RecursionError(message)
+        if key not in self._used and len(self._used) == OBJECTS_MAX:
+            message = f"a call may use at most {OBJECTS_MAX:,} objects through concoord.get"
+            raise RuntimeError(message)
+        self._used.add(key)
+
+    def _call_changing(self, key: Key, method: str, step: Step | None, arguments: Any) -> Any:
+        if not self.may_create and not self.exists(*key):
+            message = f"the cluster is above a quota, so the object {key[1]!r:.200} is not created"
+            raise QuotaError(message)
+        self._resume(key, step)
+        self._save(key)
+        waits = _waits.current()
+        # No lock may go to a session that has ended.
+        for session in self._objects.header(key[0]).ending if self._is_ending else ():
+            waits.end_session(session)
+        # A method that tries to wait has put its caller into a queue.
+        may_wait = method in self._classes[key[0]].with_command
+        try:
+            with self._savepoint(key, _is_waiting) if may_wait else contextlib.nullcontext():
+                return super().method(*key, method)(*arguments[0], **arguments[1])
+        except UnblockingReturn as error:
+            waits.blocking_outcome(error)
+            return error.returnvalue
+        except BlockingReturn:
+            message = f"{key[0]}.{method} would wait, which a call through concoord.get can't"
+            raise RuntimeError(message) from None
+
+    def remove_current(self) -> None:
+        """Remove the current object when its method has ended."""
+        key = self._changing()
+        if key is None:
+            message = (
+                "remove_self can only be called in methods that may change a replicated object"
+            )
+            raise RuntimeError(message)
+        if key not in self._removed:
+            self._removed.append(key)
+
+    def _finish_removals(self) -> None:
+        while self._removed:
+            self.remove(*self._removed.pop())
+
+
+def _is_failure(error: BaseException) -> bool:
+    return not isinstance(error, (BlockingReturn, UnblockingReturn))
+
+
+def _is_waiting(error: BaseException) -> bool:
+    return isinstance(error, BlockingReturn)
+
+
+def _copy(value: T, *parts: Any) -> T:
+    """Return a copy of a value that consists of these parts."""
+    if IMMUTABLE.issuperset(map(type, parts)):
+        return value
+    # A deep value is pickled by a thread.
+    with unguarded():
+        pickled = pickling.dumps(value)
+    copy: T = pickle.loads(pickled)  # noqa: S301 - pickled here
+    return copy

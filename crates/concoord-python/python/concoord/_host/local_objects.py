@@ -1,0 +1,174 @@
+"""Runs hosted classes in the process of a test, with the code of a worker and no replica."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import functools
+import itertools
+import pickle
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from concoord._host import determinism, other_objects, pickling
+from concoord._host import waits as _waits
+from concoord._host.atomic_host import AtomicHost
+from concoord._host.classes import Classes, HostedClass
+from concoord._interface import CREATE, module_name
+from concoord.exception import BlockingReturn, UnblockingReturn
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from concoord._host.host import Step
+    from concoord._host.waits import Key
+
+T = TypeVar("T")
+
+SESSION = 1
+"""The session of all calls."""
+
+
+class LocalObjects:
+    """Objects for unit tests. They need no cluster, and a debugger can step into their methods.
+
+    >>> objects = LocalObjects(Account)
+    >>> objects.get(Account, "alice").transfer("bob", 5)
+    >>> objects.advance(days=1)
+
+    Atomic methods, `concoord.get`, timers and `concoord.log_time` work as on a replica. `time.time`
+    and random numbers are those of the test, and no call can wait.
+    """
+
+    def __init__(self, *classes: type) -> None:
+        """Host these classes."""
+        self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
+        self._numbers = itertools.count(1)
+        self._clock_ms = 0
+        hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
+        with _isolated(None):
+            self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
+
+    def get(self, cls: type[T], name: str = "", /, **arguments: Any) -> T:
+        """Return a proxy of an object. With arguments, create it now unless it exists."""
+        key = self._key(cls, name)
+        if arguments:
+            self._call(key, CREATE, **arguments)
+        return cast("T", _Proxy(cls, functools.partial(self._call, key)))
+
+    def names(self, cls: type) -> list[str]:
+        """Return the names of the objects of a class, in order."""
+        class_name, _ = self._key(cls, "")
+        with _isolated(self._host):
+            return self._host.names(class_name, None, self._host.count(class_name))
+
+    def advance(self, seconds: float = 0, **units: float) -> None:
+        """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`."""
+        passed = datetime.timedelta(seconds=seconds, **units)
+        if passed < datetime.timedelta():
+            message = "time can't go back"
+            raise ValueError(message)
+        end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
+        with _isolated(self._host):
+            due = self._host.wake_at()
+            while due is not None and due <= end_ms:
+                self._clock_ms = max(self._clock_ms, due)
+                self._begin(None, "")
+                self._host.wake()
+                due = self._host.wake_at()
+                # A timer that sets itself again at once must let time pass.
+                due = due if due is None else max(due, self._clock_ms + 1)
+        self._clock_ms = end_ms
+
+    def end_session(self) -> None:
+        """Release the locks of the client, and make the calls of `call_when_lost`."""
+        with _isolated(self._host):
+            self._begin(None, "")
+            self._host.end_session(SESSION)
+            self._host.take_ended()
+
+    def _key(self, cls: type, name: str) -> Key:
+        if cls not in self._names:
+            message = f"{cls.__name__} is not among the classes of LocalObjects(...)"
+            raise TypeError(message)
+        return self._names[cls], name
+
+    def _begin(self, key: Key | None, method: str) -> None:
+        number = next(self._numbers)
+        step: Step = (SESSION, number, 0, method, key)
+        self._host.begin(number, 0, self._clock_ms, False)
+        self._host.begin_step(step)
+
+    def _call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        host, (args, kwargs) = self._host, _copy((args, kwargs))
+        with _isolated(host):
+            self._begin(key, method)
+            try:
+                function = (host.creator if method == CREATE else host.method)(*key, method)
+                if function is None:
+                    message = f"{key[0]} has no public method '{method}'"
+                    raise AttributeError(message)
+                return _copy(function(*args, **kwargs))
+            except UnblockingReturn as error:
+                return _copy(error.returnvalue)
+            except BlockingReturn:
+                message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
+                raise RuntimeError(message) from None
+            finally:
+                host.take_ended()
+
+
+class _Proxy:
+    """An object of `LocalObjects`."""
+
+    def __init__(self, cls: type, call: Callable[..., Any]) -> None:
+        self._class, self._call = cls, call
+
+    def __getattr__(self, method: str) -> Any:
+        if method.startswith("_") or not callable(getattr(self._class, method, None)):
+            message = f"{self._class.__name__} has no public method '{method}'"
+            raise AttributeError(message)
+        return functools.partial(self._call, method)
+
+    def __len__(self) -> Any:
+        return self._call("__len__")
+
+    def __contains__(self, item: object) -> Any:
+        return self._call("__contains__", item)
+
+    def __getitem__(self, key: object) -> Any:
+        return self._call("__getitem__", key)
+
+    def __bool__(self) -> bool:
+        return True
+
+
+class _EmptyStore:
+    """There are no checkpoints, so all objects stay in memory."""
+
+    cache_limit = 0, False
+
+    def reset(self) -> None:
+        pass
+
+    def get(self, _table: str, keys: list[bytes]) -> list[None]:
+        return [None] * len(keys)
+
+    def keys(self, *_: object) -> list[bytes]:
+        return []
+
+
+@contextlib.contextmanager
+def _isolated(host: AtomicHost | None) -> Iterator[None]:
+    """Let the functions of `concoord` use these objects, in a `with` block."""
+    before = other_objects.set_objects(host)
+    try:
+        with _waits.separate():
+            yield
+    finally:
+        determinism.end()
+        other_objects.set_objects(before)
+
+
+def _copy(value: T) -> T:
+    copy: T = pickle.loads(pickling.dumps(value))  # noqa: S301 - pickled here
+    return copy

@@ -1,0 +1,139 @@
+"""What a method uses to work with other objects. `atomic_host.py` does the work."""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+
+from concoord._host import determinism
+from concoord._host import version as _version
+from concoord._host import waits as _waits
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+F = TypeVar("F", bound="Callable[..., Any]")
+T = TypeVar("T")
+
+
+class Objects(Protocol):
+    """The objects that the running method belongs to."""
+
+    def run_atomic(self, function: Callable[[], T]) -> T: ...
+
+    def check_get(self, cls: type, name: str) -> None: ...
+
+    def call_inner(
+        self, reference: Reference, method: str, /, *args: Any, **kwargs: Any
+    ) -> Any: ...
+
+    def remove_current(self) -> None: ...
+
+
+_objects: Objects | None = None
+
+
+def set_objects(objects: Objects | None) -> Objects | None:
+    """Replace the objects that these functions use. Return the earlier ones."""
+    global _objects
+    before, _objects = _objects, objects
+    return before
+
+
+def _is_version_1() -> bool:
+    return _version.is_worker and _version.current < _version.V2 and not determinism.is_loading()
+
+
+def _current(function: str) -> Objects:
+    if _objects is not None:
+        return _objects
+    if _is_version_1():
+        message = f"{function} needs ConCoord 2.1 or later on all replicas"
+    else:
+        message = (
+            f"{function} works only in methods of replicated objects. In a test, call them through "
+            "concoord.testing.LocalObjects"
+        )
+    raise RuntimeError(message)
+
+
+def atomic(method: F) -> F:
+    """Make a method all or nothing, and let it call other objects through `get`.
+
+    If it raises an exception, nothing has happened: no object was changed, created or removed, no
+    timer was set or cancelled, and no call was woken.
+    """
+
+    @functools.wraps(method)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        # Outside of a replicated state there is nothing to undo.
+        if _objects is None and not _is_version_1():
+            return method(*args, **kwargs)
+        return _current("concoord.atomic").run_atomic(lambda: method(*args, **kwargs))
+
+    return cast("F", run)
+
+
+def get(cls: type[T], name: str = "") -> T:
+    """Return another hosted object, whose methods then run as part of the current call.
+
+    An atomic method may call any method of it, and a read-only method only read-only ones.
+    Arguments and results are copies. The first call that may change the object creates it.
+    """
+    _current("concoord.get").check_get(cls, name)
+    return cast("T", Reference(cls, name))
+
+
+def object_name() -> str:
+    """Return the name of the object whose method is running. The default object has the name ""."""
+    return _waits.current().name
+
+
+def remove_self() -> None:
+    """Remove the current object when its method ends, with its timers and waiting calls."""
+    _current("concoord.remove_self").remove_current()
+
+
+class Reference:
+    """An object that `get` has returned. It has the public methods of its class."""
+
+    __slots__ = ("_concoord_class", "_concoord_name")
+
+    def __init__(self, cls: type, name: str) -> None:
+        """Refer to the object with that name."""
+        self._concoord_class, self._concoord_name = cls, name
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        """Return a method."""
+        if method.startswith("_") or not callable(getattr(self._concoord_class, method, None)):
+            message = f"{self!r} has no public method '{method}'; its attributes are out of reach"
+            raise AttributeError(message)
+        return functools.partial(_call, self, method)
+
+    def __len__(self) -> int:
+        """Call the method of the object."""
+        return cast("int", _call(self, "__len__"))
+
+    def __contains__(self, item: object) -> bool:
+        """Call the method of the object."""
+        return bool(_call(self, "__contains__", item))
+
+    def __getitem__(self, key: object) -> Any:
+        """Call the method of the object."""
+        return _call(self, "__getitem__", key)
+
+    def __bool__(self) -> bool:
+        """Return True, without a call of `__len__`."""
+        return True
+
+    def __reduce__(self) -> Any:
+        """Pickle only the class and the name, so an object may keep a reference."""
+        return Reference, (self._concoord_class, self._concoord_name)
+
+    def __repr__(self) -> str:
+        """Return the class and the name."""
+        return f"<{self._concoord_class.__qualname__} {self._concoord_name!r:.200}>"
+
+
+def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    return _current("concoord.get").call_inner(reference, method, *args, **kwargs)

@@ -1,0 +1,278 @@
+"""Atomic methods and `concoord.get`: in real workers, in a cluster, and without either."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import os
+import random
+import threading
+
+import pytest
+import teller
+from frames import CallInfo, Parked, Raised, Woken, WorkerProcess
+from teller import Account, Overdrawn
+from test_stored_objects import WAKE, continued
+
+import concoord
+from concoord.exception import QuotaError
+from concoord.testing import Cluster, LocalObjects
+
+ACCOUNT = "teller.Account"
+NAMES = "abcdef"
+SEEDS = int(os.environ.get("WORKER_SEEDS", "2"))
+
+
+def call(name: str, method: str, *args: object, session: int = 1):
+    return (method, args, {}, CallInfo(session=session, of=ACCOUNT, name=name))
+
+
+class Model:
+    """Runs the programs of `Account.run`. An atomic method begins with a copy of everything."""
+
+    def __init__(self) -> None:
+        self.objects = {}
+        self.running = []
+
+    def call(self, name, method, program):
+        self.objects.setdefault(name, {"notes": [], "timers": [], "is_removed": False})
+        self.running.append(name)
+        try:
+            getattr(self, method)(name, program)
+        finally:
+            self.running.pop()
+            if self.objects[name]["is_removed"] and name not in self.running:
+                del self.objects[name]
+
+    def run_atomic(self, name, program):
+        before = copy.deepcopy(self.objects)
+        try:
+            self.run(name, program)
+        except Overdrawn:
+            self.objects = before
+            raise
+
+    def run(self, name, program):
+        for instruction in program:
+            match instruction:
+                case "note", note:
+                    self.objects[name]["notes"].append(note)
+                case "later", note:
+                    self.objects[name]["timers"].append(note)
+                case "call", other, method, inner:
+                    self.call(other, method, inner)
+                case "own", inner:
+                    self.run_atomic(name, inner)
+                case "catch", inner:
+                    try:
+                        self.run(name, inner)
+                    except Overdrawn:
+                        self.objects[name]["notes"].append("caught")
+                case ("remove",):
+                    self.objects[name]["is_removed"] = True
+                case _:
+                    raise Overdrawn
+
+    def fire_timers(self):
+        for each in self.objects.values():
+            each["notes"] += each["timers"]
+            each["timers"] = []
+
+
+def random_program(chance: random.Random, depth: int, *, is_atomic: bool) -> list:
+    program = []
+    for _ in range(chance.randrange(5)):
+        kinds = {"note": 8, "later": 3, "fail": 2, "remove": 1}
+        kinds |= {"call": 8 * is_atomic, "own": 3, "catch": 4} if depth else {}
+        (kind,) = chance.choices(list(kinds), list(kinds.values()))
+        if kind in {"note", "later"}:
+            program.append([kind, chance.randrange(1000)])
+        elif kind in {"fail", "remove"}:
+            program.append([kind])
+        else:
+            target = [chance.choice(NAMES), chance.choice(["run", "run_atomic"])] * (kind == "call")
+            inner = random_program(chance, depth - 1, is_atomic=is_atomic or kind == "own")
+            program.append([kind, *target, inner])
+    return program
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_failing_methods_leave_what_a_model_with_copies_leaves(seed: int) -> None:
+    chance, model, clock_ms = random.Random(seed), Model(), 0
+    with contextlib.ExitStack() as stack:
+        workers = [
+            stack.enter_context(WorkerProcess(ACCOUNT, cached_objects=size)) for size in (1, 100)
+        ]
+
+        def apply(*steps):
+            first, second = (worker.apply(*steps, clock_ms=clock_ms) for worker in workers)
+            assert repr(first) == repr(second)
+            return first
+
+        for _ in range(300):
+            name, method = chance.choice(NAMES), chance.choice(["run", "run_atomic"])
+            program = random_program(chance, 4, is_atomic=method == "run_atomic")
+            (outcome,) = apply(call(name, method, program))
+            with (
+                pytest.raises(Overdrawn)
+                if isinstance(outcome, Raised)
+                else contextlib.nullcontext()
+            ):
+                model.call(name, method, program)
+            if chance.random() < 0.1:
+                clock_ms += 1000
+                apply((WAKE,))
+                model.fire_timers()
+            if chance.random() < 0.1:
+                for worker in workers:
+                    worker.checkpoint()
+                stored = {
+                    key[1:].decode()
+                    for key in workers[0].store.tables[ACCOUNT]
+                    if key[0] == ord("o")
+                }
+                assert stored - {""} == model.objects.keys()
+            if chance.random() < 0.01:
+                for worker in workers:
+                    worker.checkpoint()
+                workers[0] = stack.enter_context(continued(workers[0], ACCOUNT, cached_objects=1))
+            for name, (own_name, _, notes, _) in zip(
+                NAMES, apply(*(call(name, "look") for name in NAMES)), strict=True
+            ):
+                assert (own_name, notes) == (name, model.objects.get(name, {}).get("notes", []))
+
+
+def test_failure_wakes_no_call_and_waiting_is_no_failure() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        assert worker.apply(call("a", "wait", session=2)) == [Parked()]
+        parked, wake = worker.number, ["call", "a", "run", [["wake"]]]
+        (outcome,) = worker.apply(call("b", "run_atomic", [wake, ["fail"]]))
+        assert isinstance(outcome, Raised)
+        assert worker.apply(call("b", "run_atomic", [wake])) == [Woken(2, parked, "woken"), []]
+
+
+def test_inner_call_takes_a_free_lock_and_never_waits_for_one() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("a", "run_atomic", [["acquire", "b"], ["fail"]]))
+        assert worker.apply(call("a", "try_to_acquire", "b", session=2)) == [True]
+        (refusal,) = worker.apply(call("a", "try_to_acquire", "b", session=3))
+        assert "teller.Account.acquire would wait" in refusal
+        worker.apply(call("b", "release", session=2))
+        assert worker.apply(call("b", "acquire", session=4)) == [True]
+
+
+def test_removed_object_ends_its_waiting_calls() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("a", "wait", session=2))
+        woken, _ = worker.apply(call("a", "run", [["later", 1], ["remove"]]))
+        assert "'a' was removed" in repr(woken)
+        assert worker.wake_at is None
+
+
+def test_atomic_method_is_refused_in_version_1() -> None:
+    with WorkerProcess(ACCOUNT, version=1) as worker:
+        assert "2.1 or later" in str(worker.call("transfer", "b", 0).error)
+
+
+@pytest.mark.parametrize("cls", ["WithSlots", "WithHooks", "WithReduce", "WithCycle"])
+def test_calling_method_sees_its_object_restored(cls: str) -> None:
+    cls = getattr(teller, cls)
+    assert LocalObjects(cls).get(cls).survive() == ([1], None)
+
+
+def test_local_objects_have_rollback_timers_and_names() -> None:
+    objects = LocalObjects(Account)
+    alice = objects.get(Account, "alice", balance=10)
+    alice.transfer("bob", 4)
+    with pytest.raises(Overdrawn, match="alice"):
+        alice.transfer("carol", 7)
+    assert alice.total(["alice", "bob", "dave"]) == 10
+    assert objects.names(Account) == ["alice", "bob"]
+    alice.run([["later", "due"]])
+    objects.advance(0.999)
+    assert alice.look()[2] == []
+    objects.advance(milliseconds=1)
+    assert alice.look()[2] == ["due"]
+    alice.acquire()
+    objects.end_session()
+    assert alice.acquire()
+
+
+@pytest.mark.parametrize(
+    ("method", "argument", "error", "words"),
+    [
+        ("run", [["call", "b", "run", []]], RuntimeError, "@concoord.atomic"),
+        ("run_atomic", [["call", "b", "_do_fail", []]], AttributeError, "no public method"),
+        ("run_atomic", [["call", "b", "balance", []]], AttributeError, "no public method"),
+        ("run_atomic", [["call", 7, "run", []]], TypeError, "a str, not int"),
+        ("run_atomic", [["call", "b" * 1025, "run", []]], ValueError, "at most 1024 bytes"),
+        ("descend", 33, RecursionError, "at most 32 deep"),
+        ("total", [str(it) for it in range(10_001)], RuntimeError, "at most 10,000 objects"),
+    ],
+    ids=lambda it: str(it)[:20],
+)
+def test_mistake_is_named_and_changes_no_other_object(method, argument, error, words) -> None:
+    objects = LocalObjects(Account)
+    with pytest.raises(error, match=words):
+        getattr(objects.get(Account, "a"), method)(argument)
+    assert set(objects.names(Account)) <= {"a"}
+
+
+def test_functions_say_where_they_work() -> None:
+    account = LocalObjects(Account).get(Account)
+    with pytest.raises(RuntimeError, match="which is not read-only"):
+        account.cheat()
+    with pytest.raises(RuntimeError, match="LocalObjects"):
+        Account().transfer("b", 0)
+    with pytest.raises(AttributeError, match="pickle"):
+        account.run([["spoil"]])
+    with pytest.raises(TypeError, match="can't be pickled"):
+        account.transfer("b", 0)
+
+
+def test_every_read_has_the_same_total_while_leaders_die() -> None:
+    names, is_over = [str(it) for it in range(20)], threading.Event()
+    with (
+        Cluster(3, Account, durable=True, options=["--cache", "16kB"]) as cluster,
+        contextlib.closing(concoord.Session(cluster.address)) as session,
+    ):
+        proxy = concoord.proxy_for(Account)
+        accounts = [proxy(session=session, name=name, balance=10) for name in names]
+        for account in accounts:
+            account.deposit(0)
+        moved = []
+
+        def transfer(chance: random.Random) -> None:
+            while not is_over.is_set():
+                with contextlib.suppress(Overdrawn):
+                    chance.choice(accounts).transfer(chance.choice(names), chance.randrange(15))
+                    moved.append(1)
+
+        threads = [threading.Thread(target=transfer, args=[random.Random(it)]) for it in range(4)]
+        for thread in threads:
+            thread.start()
+        try:
+            for _ in range(2):
+                assert {accounts[0].total(names) for _ in range(50)} == {200}
+                leader = cluster.leader
+                leader.kill()
+                assert {accounts[0].total(names) for _ in range(50)} == {200}
+                leader.restart()
+        finally:
+            is_over.set()
+            for thread in threads:
+                thread.join()
+        assert moved
+        assert min(account.look()[1] for account in accounts) >= 0
+
+
+def test_quota_refuses_the_creation_of_an_object_by_an_inner_call() -> None:
+    with (
+        Cluster(1, Account, durable=True, options=["--quota", "1MiB"]) as cluster,
+        contextlib.closing(concoord.Session(cluster.address)) as session,
+    ):
+        account = concoord.proxy_for(Account)(session=session, name="a")
+        with pytest.raises(QuotaError, match="is not created"):  # noqa: PT012 - until the refusal
+            for number in range(1000):
+                account.run_atomic([["call", str(number), "run", [["note", "x" * 5000]]]])
+        account.transfer("0", 0)
