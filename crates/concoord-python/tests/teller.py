@@ -96,6 +96,31 @@ class Account:
         except RuntimeError as error:
             return str(error)
 
+    @concoord.atomic
+    def misbehave(self, how):
+        other = concoord.get(Account, "other")
+        other.deposit(1)
+        if how == "recursion":
+            self.misbehave(how)
+        if how == "exception":
+            try:
+                concoord.get(Account, "third").complain()
+            except Overdrawn as error:
+                error.args[0].append("shared")
+                raise
+        if how == "wait":
+            concoord.remove_self()
+            raise BlockingReturn
+        return other if how == "result" else bytes(5 << 20)
+
+    def wake_with_notes(self):
+        concoord.wake(self.waiting.pop(), self.notes)
+        self._do_catch([["own", [["note", "undone"], ["fail"]]]])
+
+    @concoord.readonly
+    def complain(self):
+        raise Overdrawn(self.notes)
+
     @concoord.readonly
     def look(self):
         return self.name, self.balance, self.notes, list(self.tags)
@@ -152,6 +177,20 @@ class WithReduce(Failing):
 
     def __reduce__(self):
         return WithReduce, (self.value,)
+
+
+class WithBase(Failing, set):
+    @property
+    def value(self):
+        return self
+
+    append = set.add
+
+    def clear(self):
+        raise NotImplementedError
+
+    def survive(self):
+        return sorted(super().survive()[0]), getattr(self, "extra", None)
 
 
 class WithCycle(Failing):

@@ -151,6 +151,32 @@ def test_failure_wakes_no_call_and_waiting_is_no_failure() -> None:
         assert worker.apply(call("b", "run_atomic", [wake])) == [Woken(2, parked, "woken"), []]
 
 
+def test_woken_call_gets_no_change_that_was_undone_later() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("a", "wait", session=2))
+        parked = worker.number
+        assert worker.apply(call("a", "wake_with_notes")) == [Woken(2, parked, []), None]
+
+
+@pytest.mark.parametrize(
+    ("how", "words"),
+    [
+        ("recursion", "too deep"),
+        ("exception", "shared"),
+        ("wait", "would wait"),
+        ("result", "cannot encode"),
+        ("size", "4 MiB"),
+    ],
+)
+def test_call_that_ends_in_any_error_has_changed_nothing(how: str, words: str) -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("third", "deposit", 0))
+        (outcome,) = worker.apply(call("a", "misbehave", how))
+        assert words in repr(outcome.error)
+        other, third = worker.apply(call("other", "look"), call("third", "look"))
+        assert (other[1], third[2]) == (0, [])
+
+
 def test_inner_call_takes_a_free_lock_and_never_waits_for_one() -> None:
     with WorkerProcess(ACCOUNT) as worker:
         worker.apply(call("a", "run_atomic", [["acquire", "b"], ["fail"]]))
@@ -174,7 +200,7 @@ def test_atomic_method_is_refused_in_version_1() -> None:
         assert "2.1 or later" in str(worker.call("transfer", "b", 0).error)
 
 
-@pytest.mark.parametrize("cls", ["WithSlots", "WithHooks", "WithReduce", "WithCycle"])
+@pytest.mark.parametrize("cls", ["WithSlots", "WithHooks", "WithReduce", "WithBase", "WithCycle"])
 def test_calling_method_sees_its_object_restored(cls: str) -> None:
     cls = getattr(teller, cls)
     assert LocalObjects(cls).get(cls).survive() == ([1], None)

@@ -19,18 +19,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-import pickle
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from concoord._host import other_objects, pickling
+from concoord._concoord import encode
+from concoord._host import other_objects
+from concoord._host import version as _version
 from concoord._host import waits as _waits
-from concoord._host.determinism import unguarded
+from concoord._host.copies import copy, detached
 from concoord._host.host import removed_error
 from concoord._host.saved_object import SavedObject
 from concoord._host.state import describe
 from concoord._host.store_host import StoreHost
-from concoord.exception import BlockingReturn, QuotaError, UnblockingReturn
+from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -52,7 +53,10 @@ OBJECTS_MAX = 10_000
 NAME_BYTES_MAX = 1024
 """The limit that replicas have for the names of objects."""
 
-IMMUTABLE = frozenset({str, int, float, bytes, bool, type(None)})
+RESULT_BYTES_MAX = 4 << 20
+"""Their limit for a result."""
+
+FRAMES_RESERVED = 200
 
 
 class Savepoint(NamedTuple):
@@ -77,6 +81,8 @@ class AtomicHost(StoreHost):
         self._used: set[Key] = set()
         self._removed: list[Key] = []
         """The objects that have called `remove_self`, and whose methods have not ended."""
+        self._detached = 0
+        """How many results of ended calls are copies."""
         self.may_create = True
         """False while a quota refuses new objects to the current step."""
         other_objects.set_objects(self)
@@ -90,6 +96,7 @@ class AtomicHost(StoreHost):
     def take_ended(self) -> list[tuple[int, int, Any]]:
         """Return the parked calls that ended: session, sequence number, result or exception."""
         self._finish_removals()
+        self._detached = 0
         return super().take_ended()
 
     def wake_at(self) -> int | None:
@@ -130,16 +137,31 @@ class AtomicHost(StoreHost):
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
 
-    def run_atomic(self, function: Callable[[], T]) -> T:
-        """Call a function, and undo its effects if it raises. Waiting is no failure."""
+    def run_atomic(self, name: str, function: Callable[[], T]) -> T:
+        """Call the method with that name, and undo its effects if it raises."""
         key = self._changing()
         if key is None:
             # It only reads, or its object is not part of the state.
             return function()
+        _check_stack()
+        command = None if self._savepoints else _waits.current().command
         if not self._savepoints:
             self._used.clear()
         with self._savepoint(key, _is_failure):
-            return function()
+            try:
+                result = function()
+            except BlockingReturn:
+                if self._can_wait():
+                    raise
+                message = f"{name} would wait, but no method could wake this call"
+                raise RuntimeError(message) from None
+            if command is not None and command.command == name:
+                _check_result(result)
+            return result
+
+    def _can_wait(self) -> bool:
+        is_clients_call = _waits.current().command is not None and not self._callers
+        return is_clients_call and self.passes_commands and not self._removed
 
     @contextlib.contextmanager
     def _savepoint(self, key: Key, undoes: Callable[[BaseException], bool]) -> Iterator[None]:
@@ -147,6 +169,10 @@ class AtomicHost(StoreHost):
         waits = _waits.current()
         step = waits.step
         self._collect_ended(waits)
+        # The results of calls that were woken before must not follow changes that are undone.
+        woken = self._ended[self._detached :]
+        self._ended[self._detached :] = [(it[0], it[1], detached(it[2])) for it in woken]
+        self._detached = len(self._ended)
         savepoint = Savepoint({}, len(self._ended), self._removed.copy())
         self._savepoints.append(savepoint)
         try:
@@ -184,11 +210,15 @@ class AtomicHost(StoreHost):
             try:
                 saved.restore(key[1])
             except BaseException as error:
+                message = f"an atomic method can't be undone: {describe(error)}"
+                if not _version.is_worker:
+                    raise RuntimeError(message) from error
                 # The cluster skips a step that ends its workers, which undoes it, too.
-                sys.stderr.write(f"an atomic method can't be undone: {describe(error)}\n")
+                sys.stderr.write(message + "\n")
                 os._exit(1)
         self._leave()
         del self._ended[savepoint.ended :]
+        self._detached = savepoint.ended
         self._removed = savepoint.removed
 
     def _resume(self, key: Key, step: Step | None) -> None:
@@ -199,7 +229,10 @@ class AtomicHost(StoreHost):
     def check_get(self, cls: type, name: str) -> None:
         """Raise an error if the running method can't use that object."""
         if not self._is_reading() and not (self._savepoints and self._changing()):
-            message = "concoord.get needs a method with @concoord.atomic or @concoord.readonly"
+            message = (
+                "concoord.get needs @concoord.atomic on the method that the client or timer calls, "
+                "or a client's call of a read-only method"
+            )
             raise RuntimeError(message)
         if not isinstance(cls, type) or cls not in self._names:
             message = (
@@ -222,14 +255,17 @@ class AtomicHost(StoreHost):
         self._check_call(key, method)
         caller, waits = self._changing(), _waits.current()
         step, caller_name = waits.step, waits.name
-        args, kwargs = _copy(args, *args), _copy(kwargs, *kwargs.values())
+        args, kwargs = copy((args, kwargs)) if kwargs else (copy(args), kwargs)
         self._callers.append(caller)
         try:
             if method in self._classes[key[0]].read_only:
                 result = self.method_for_read(*key, method)(*args, **kwargs)
             else:
                 result = self._call_changing(key, method, step, (args, kwargs))
-            return _copy(result, result)
+            return copy(result)
+        except BaseException as error:
+            detached(error)
+            raise
         finally:
             self._callers.pop()
             if caller is None:
@@ -254,6 +290,7 @@ class AtomicHost(StoreHost):
         if key not in self._used and len(self._used) == OBJECTS_MAX:
             message = f"a call may use at most {OBJECTS_MAX:,} objects through concoord.get"
             raise RuntimeError(message)
+        _check_stack()
         self._used.add(key)
 
     def _call_changing(self, key: Key, method: str, step: Step | None, arguments: Any) -> Any:
@@ -261,15 +298,15 @@ class AtomicHost(StoreHost):
             message = f"the cluster is above a quota, so the object {key[1]!r:.200} is not created"
             raise QuotaError(message)
         self._resume(key, step)
-        self._save(key)
         waits = _waits.current()
-        # No lock may go to a session that has ended.
-        for session in self._objects.header(key[0]).ending if self._is_ending else ():
-            waits.end_session(session)
         # A method that tries to wait has put its caller into a queue.
         may_wait = method in self._classes[key[0]].with_command
         try:
             with self._savepoint(key, _is_waiting) if may_wait else contextlib.nullcontext():
+                self._save(key)
+                # No lock may go to a session that has ended.
+                for session in self._objects.header(key[0]).ending if self._is_ending else ():
+                    waits.end_session(session)
                 return super().method(*key, method)(*arguments[0], **arguments[1])
         except UnblockingReturn as error:
             waits.blocking_outcome(error)
@@ -302,12 +339,18 @@ def _is_waiting(error: BaseException) -> bool:
     return isinstance(error, BlockingReturn)
 
 
-def _copy(value: T, *parts: Any) -> T:
-    """Return a copy of a value that consists of these parts."""
-    if IMMUTABLE.issuperset(map(type, parts)):
-        return value
-    # A deep value is pickled by a thread.
-    with unguarded():
-        pickled = pickling.dumps(value)
-    copy: T = pickle.loads(pickled)  # noqa: S301 - pickled here
-    return copy
+def _check_stack() -> None:
+    """Leave room to load and pickle objects. Only a worker that has evicted one would need it."""
+    try:
+        sys._getframe(sys.getrecursionlimit() - FRAMES_RESERVED)  # noqa: SLF001 - documented
+    except ValueError:
+        return
+    message = "the recursion is too deep for concoord.get or an atomic method"
+    raise RecursionError(message)
+
+
+def _check_result(result: object) -> None:
+    """Raise an error if the client can't get a result, while its call can still be undone."""
+    if result is not None and len(encode(result)) > RESULT_BYTES_MAX:
+        message = "the result of an atomic method may take at most 4 MiB"
+        raise TooLargeError(message)

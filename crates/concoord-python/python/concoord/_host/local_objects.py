@@ -6,13 +6,13 @@ import contextlib
 import datetime
 import functools
 import itertools
-import pickle
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from concoord._host import determinism, other_objects, pickling
+from concoord._host import determinism, other_objects
 from concoord._host import waits as _waits
 from concoord._host.atomic_host import AtomicHost
 from concoord._host.classes import Classes, HostedClass
+from concoord._host.copies import copy
 from concoord._interface import CREATE, module_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
@@ -48,7 +48,7 @@ class LocalObjects:
         with _isolated(None):
             self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
 
-    def get(self, cls: type[T], name: str = "", /, **arguments: Any) -> T:
+    def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
         if arguments:
@@ -99,7 +99,7 @@ class LocalObjects:
         self._host.begin_step(step)
 
     def _call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        host, (args, kwargs) = self._host, _copy((args, kwargs))
+        host, (args, kwargs) = self._host, copy((args, kwargs))
         with _isolated(host):
             self._begin(key, method)
             try:
@@ -107,9 +107,9 @@ class LocalObjects:
                 if function is None:
                     message = f"{key[0]} has no public method '{method}'"
                     raise AttributeError(message)
-                return _copy(function(*args, **kwargs))
+                return copy(function(*args, **kwargs))
             except UnblockingReturn as error:
-                return _copy(error.returnvalue)
+                return copy(error.returnvalue)
             except BlockingReturn:
                 message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
                 raise RuntimeError(message) from None
@@ -167,8 +167,3 @@ def _isolated(host: AtomicHost | None) -> Iterator[None]:
     finally:
         determinism.end()
         other_objects.set_objects(before)
-
-
-def _copy(value: T) -> T:
-    copy: T = pickle.loads(pickling.dumps(value))  # noqa: S301 - pickled here
-    return copy

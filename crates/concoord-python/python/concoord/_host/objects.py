@@ -260,7 +260,7 @@ class Objects:
 
     def _round_trip(self, key: Key, loaded: Loaded) -> tuple[bytes, Loaded]:
         """Return the pickle of an object, and what it loads as. No record may fail to load."""
-        hosted = self._classes[key[0]]
+        hosted, _waits.current().name = self._classes[key[0]], key[1]
         try:
             with Apart():
                 pickled = loaded.dump(hosted)
@@ -277,7 +277,7 @@ class Objects:
 
     def _load(self, key: Key, record: tuple[int, bytes]) -> Loaded:
         try:
-            with Apart(), _waits.separate():
+            with Apart(), _waits.separate(key[1]):
                 loaded = Loaded.load(self._classes[key[0]], key[1], record[1])
         except BaseException as error:
             # Other replicas may have the object in memory, so this must not end the call.

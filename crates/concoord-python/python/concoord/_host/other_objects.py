@@ -19,7 +19,7 @@ T = TypeVar("T")
 class Objects(Protocol):
     """The objects that the running method belongs to."""
 
-    def run_atomic(self, function: Callable[[], T]) -> T: ...
+    def run_atomic(self, name: str, function: Callable[[], T]) -> T: ...
 
     def check_get(self, cls: type, name: str) -> None: ...
 
@@ -49,6 +49,8 @@ def _current(function: str) -> Objects:
         return _objects
     if _is_version_1():
         message = f"{function} needs ConCoord 2.1 or later on all replicas"
+    elif determinism.is_loading():
+        message = f"a constructor can't use {function}: store the name, and do that in a method"
     else:
         message = (
             f"{function} works only in methods of replicated objects. In a test, call them through "
@@ -69,7 +71,9 @@ def atomic(method: F) -> F:
         # Outside of a replicated state there is nothing to undo.
         if _objects is None and not _is_version_1():
             return method(*args, **kwargs)
-        return _current("concoord.atomic").run_atomic(lambda: method(*args, **kwargs))
+        return _current("concoord.atomic").run_atomic(
+            method.__name__, lambda: method(*args, **kwargs)
+        )
 
     return cast("F", run)
 
@@ -86,6 +90,8 @@ def get(cls: type[T], name: str = "") -> T:
 
 def object_name() -> str:
     """Return the name of the object whose method is running. The default object has the name ""."""
+    if _is_version_1():
+        _current("concoord.object_name")
     return _waits.current().name
 
 
@@ -125,6 +131,14 @@ class Reference:
     def __bool__(self) -> bool:
         """Return True, without a call of `__len__`."""
         return True
+
+    def __eq__(self, other: object) -> bool:
+        """Return whether both refer to the same object."""
+        return isinstance(other, Reference) and self.__reduce__() == other.__reduce__()
+
+    def __hash__(self) -> int:
+        """Hash only the name, since the address of the class may differ between replicas."""
+        return hash(self._concoord_name)
 
     def __reduce__(self) -> Any:
         """Pickle only the class and the name, so an object may keep a reference."""

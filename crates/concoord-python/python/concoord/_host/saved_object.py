@@ -6,6 +6,7 @@ keeps its identity: the pickle does not create it, but empties it and fills it a
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import copyreg
 import pickle
@@ -20,6 +21,16 @@ from concoord._host.state import RESTORE
 if TYPE_CHECKING:
     from concoord._host.classes import HostedClass
     from concoord._host.records import Loaded
+
+CONTAINERS: dict[type, str] = {
+    dict: "update",
+    collections.OrderedDict: "update",
+    set: "update",
+    list: "extend",
+    collections.deque: "extend",
+    bytearray: "extend",
+}
+"""The mutable built-in classes that a hosted class may be derived from, and what fills them."""
 
 _restored: list[Any] = []
 """The instance whose pickle is being loaded."""
@@ -68,8 +79,8 @@ def _emptied() -> Any:
     for slot in slots_of(cls).values():
         with contextlib.suppress(AttributeError):
             slot.__delete__(instance)
-    if isinstance(instance, (dict, list)):
-        instance.clear()
+    if container := _container_of(cls):
+        container.clear(instance)
     return instance
 
 
@@ -79,7 +90,10 @@ def _move_state(source: Any, to: Any) -> None:
     for slot in slots_of(cls).values():
         with contextlib.suppress(AttributeError):
             slot.__set__(to, slot.__get__(source))
-    if isinstance(to, dict):
-        to.update(source)
-    elif isinstance(to, list):
-        to.extend(source)
+    if container := _container_of(cls):
+        getattr(container, CONTAINERS[container])(to, source)
+
+
+def _container_of(cls: type) -> Any:
+    """Return the built-in base with contents, if any. The class may override its methods."""
+    return next((base for base in cls.__mro__ if base in CONTAINERS), None)

@@ -291,7 +291,7 @@ class StoreHost(Host):
         classes = {self._classes[old].cls: new for old, new in renamed.items()}
 
         def exported(name: str, record: tuple[int, bytes]) -> tuple[int, bytes]:
-            with determinism.Apart(), _waits.separate():
+            with determinism.Apart(), _waits.separate(name):
                 value = Loaded.load(hosted, name, record[1]).value(hosted)
                 return record[0], Export(value, classes).dumps()
 
@@ -321,7 +321,7 @@ class StoreHost(Host):
                 # The defaults of new fields may use the time and random numbers.
                 determinism.begin(upgrade, time_ms)
                 determinism.end()
-                self._draws.step = ("loading", key)
+                self._draws.step, _waits.current().name = ("loading", key), name
                 with restoring(f"the {hosted.cls.__name__} object {name!r:.200}"):
                     new = Loaded.load(hosted, name, record[1])
                 new.version, new.waits.clock, new.waits.name = record[0], clock_ms, name
