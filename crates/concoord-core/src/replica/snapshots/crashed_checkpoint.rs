@@ -28,7 +28,7 @@ use crate::replica::events::{Action, WorkerAction};
 pub(super) struct CrashedCheckpoint {
     pub(super) number: u64,
     pub(super) index: u64,
-    /// When it was reported, or a voter last said that it has completed it.
+    /// When it was reported, a leader was last missing, or a voter last said that it has completed it.
     since: Duration,
     /// The voters whose workers it crashes, too.
     failed_on: BTreeSet<ReplicaId>,
@@ -47,7 +47,11 @@ impl Snapshots {
 
     /// Asks the voters that may complete the crashed checkpoint. Skips it if there are none.
     pub(crate) fn ask_or_skip(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        let Some(crashed) = &self.crashed else { return };
+        let Some(crashed) = &mut self.crashed else { return };
+        if !facts.has_serving_leader() {
+            // This replica may be cut off, so the silence of the others says nothing.
+            crashed.since = facts.now();
+        }
         let others = facts.other_voters_with_objects();
         let open: Vec<_> = others.filter(|id| !crashed.failed_on.contains(id)).collect();
         // Followers are silent to each other until they are asked.
