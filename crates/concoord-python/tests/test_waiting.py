@@ -469,6 +469,8 @@ def test_many_woken_calls_are_reported_in_parts() -> None:
         counts = []
         while sum(counts) < count + 1:
             body = worker.receive_frame()
+            if len(body) == 1:
+                continue  # the worker has grown, and asks for a checkpoint
             assert len(body) < FRAME_BYTES_MAX / 4
             reader = frames.Reader(body[:16])
             assert reader.varint() == 2, "the message is `Done`"
