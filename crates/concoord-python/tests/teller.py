@@ -11,6 +11,11 @@ class Overdrawn(Exception):  # noqa: N818
     pass
 
 
+@dataclasses.dataclass(frozen=True)
+class Closed(Exception):  # noqa: N818
+    notes: list
+
+
 class Account:
     def __init__(self, balance=0):
         self.name = concoord.object_name()
@@ -112,6 +117,13 @@ class Account:
             concoord.remove_self()
             raise BlockingReturn
         return other if how == "result" else bytes(5 << 20)
+
+    def refuse(self):
+        raise Closed(self.notes)
+
+    @concoord.atomic
+    def pass_refusal_on(self):
+        concoord.get(Account, "other").refuse()
 
     def wake_with_notes(self):
         concoord.wake(self.waiting.pop(), self.notes)

@@ -248,6 +248,8 @@ def test_functions_say_where_they_work() -> None:
     account = LocalObjects(Account).get(Account)
     with pytest.raises(RuntimeError, match="which is not read-only"):
         account.cheat()
+    with pytest.raises(teller.Closed):
+        account.pass_refusal_on()
     with pytest.raises(RuntimeError, match="LocalObjects"):
         Account().transfer("b", 0)
     with pytest.raises(AttributeError, match="pickle"):

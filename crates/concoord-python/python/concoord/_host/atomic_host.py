@@ -17,7 +17,6 @@ see a state that the atomic method has only half changed.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -34,7 +33,7 @@ from concoord._host.store_host import StoreHost
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from concoord._concoord import Records
     from concoord._host.classes import Classes
@@ -79,37 +78,12 @@ class AtomicHost(StoreHost):
         self._callers: list[Key | None] = []
         """The objects whose methods wait for an inner call; `None` for a read-only method."""
         self._used: set[Key] = set()
-        self._removed: list[Key] = []
-        """The objects that have called `remove_self`, and whose methods have not ended."""
-        self._detached = 0
-        """How many results of ended calls are copies."""
+        self._detached = self._ended, 0
+        """A list of ended calls, and how many of their results are copies."""
+        self._is_creating = False
         self.may_create = True
         """False while a quota refuses new objects to the current step."""
         other_objects.set_objects(self)
-
-    def begin_step(self, step: Step, /) -> None:
-        """Begin a step."""
-        if self._removed:
-            self._finish_removals()
-        super().begin_step(step)
-
-    def take_ended(self) -> list[tuple[int, int, Any]]:
-        """Return the parked calls that ended: session, sequence number, result or exception."""
-        self._finish_removals()
-        self._detached = 0
-        return super().take_ended()
-
-    def wake_at(self) -> int | None:
-        """Return when the next `wake` is due, or `None`."""
-        self._finish_removals()
-        return super().wake_at()
-
-    def method(self, class_name: str, name: str, method: str) -> Any:
-        """Return a method of the object of this step."""
-        # The log contains a read if that acknowledges replies.
-        if method in self._classes[class_name].read_only:
-            return self.method_for_read(class_name, name, method)
-        return super().method(class_name, name, method)
 
     def method_for_read(self, class_name: str, name: str, method: str) -> Any:
         """Return a read-only method, as `Host.method_for_read` does."""
@@ -124,9 +98,12 @@ class AtomicHost(StoreHost):
             raise removed_error(_waits.current().name)
         return super().blocking_outcome(error)
 
-    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
-        super()._call_internally(key, method, *args, **kwargs)
-        self._finish_removals()
+    def _create(self, key: Key, /, *args: Any, **kwargs: Any) -> Any:
+        self._is_creating = True
+        try:
+            return super()._create(key, *args, **kwargs)
+        finally:
+            self._is_creating = False
 
     def _changing(self) -> Key | None:
         """Return the object whose method is running, if that may change it."""
@@ -137,47 +114,54 @@ class AtomicHost(StoreHost):
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
 
-    def run_atomic(self, name: str, function: Callable[[], T]) -> T:
-        """Call the method with that name, and undo its effects if it raises."""
+    def run_atomic(self, method: Callable[..., Any], function: Callable[[], T]) -> T:
+        """Call a function that runs this atomic method. Undo its effects if it raises."""
         key = self._changing()
         if key is None:
             # It only reads, or its object is not part of the state.
             return function()
         _check_stack()
-        command = None if self._savepoints else _waits.current().command
+        step = None if self._savepoints else _waits.current().step
+        is_for_client = step is not None and self._classes[key[0]].callables.get(step[3]) is method
         if not self._savepoints:
             self._used.clear()
-        with self._savepoint(key, _is_failure):
+
+        def run() -> T:
             try:
                 result = function()
             except BlockingReturn:
                 if self._can_wait():
                     raise
-                message = f"{name} would wait, but no method could wake this call"
+                message = f"{method.__name__} would wait, but no method could wake this call"
                 raise RuntimeError(message) from None
-            if command is not None and command.command == name:
-                _check_result(result)
+            except UnblockingReturn as error:
+                _check_result(error.returnvalue if is_for_client else None)
+                raise
+            _check_result(result if is_for_client else None)
             return result
+
+        return self._with_savepoint(key, run, _is_failure)
 
     def _can_wait(self) -> bool:
         is_clients_call = _waits.current().command is not None and not self._callers
         return is_clients_call and self.passes_commands and not self._removed
 
-    @contextlib.contextmanager
-    def _savepoint(self, key: Key, undoes: Callable[[BaseException], bool]) -> Iterator[None]:
-        """Undo a `with` block on the current object if it raises such an exception."""
+    def _with_savepoint(
+        self, key: Key, function: Callable[[], T], undoes: Callable[[BaseException], bool]
+    ) -> T:
+        """Call a function on the current object. Undo its effects if it raises such an error."""
         waits = _waits.current()
         step = waits.step
         self._collect_ended(waits)
         # The results of calls that were woken before must not follow changes that are undone.
-        woken = self._ended[self._detached :]
-        self._ended[self._detached :] = [(it[0], it[1], detached(it[2])) for it in woken]
-        self._detached = len(self._ended)
-        savepoint = Savepoint({}, len(self._ended), self._removed.copy())
+        woken, start = self._ended, self._detached[1] if self._detached[0] is self._ended else 0
+        woken[start:] = [(it[0], it[1], detached(it[2])) for it in woken[start:]]
+        self._detached = woken, len(woken)
+        savepoint = Savepoint({}, len(woken), self._removed.copy())
         self._savepoints.append(savepoint)
         try:
             self._save(key)
-            yield
+            return function()
         except BaseException as error:
             if undoes(error):
                 self._undo(savepoint)
@@ -218,7 +202,7 @@ class AtomicHost(StoreHost):
                 os._exit(1)
         self._leave()
         del self._ended[savepoint.ended :]
-        self._detached = savepoint.ended
+        self._detached = self._ended, savepoint.ended
         self._removed = savepoint.removed
 
     def _resume(self, key: Key, step: Step | None) -> None:
@@ -228,6 +212,8 @@ class AtomicHost(StoreHost):
 
     def check_get(self, cls: type, name: str) -> None:
         """Raise an error if the running method can't use that object."""
+        if self._is_creating:
+            raise RuntimeError(other_objects.NOT_IN_CONSTRUCTOR)
         if not self._is_reading() and not (self._savepoints and self._changing()):
             message = (
                 "concoord.get needs @concoord.atomic on the method that the client or timer calls, "
@@ -264,8 +250,9 @@ class AtomicHost(StoreHost):
                 result = self._call_changing(key, method, step, (args, kwargs))
             return copy(result)
         except BaseException as error:
-            detached(error)
-            raise
+            if (copied := detached(error)) is error:
+                raise
+            raise copied.with_traceback(error.__traceback__) from error.__cause__
         finally:
             self._callers.pop()
             if caller is None:
@@ -299,15 +286,18 @@ class AtomicHost(StoreHost):
             raise QuotaError(message)
         self._resume(key, step)
         waits = _waits.current()
+
+        def run() -> Any:
+            self._save(key)
+            # No lock may go to a session that has ended.
+            for session in self._objects.header(key[0]).ending if self._is_ending else ():
+                waits.end_session(session)
+            return self.method(*key, method)(*arguments[0], **arguments[1])
+
         # A method that tries to wait has put its caller into a queue.
         may_wait = method in self._classes[key[0]].with_command
         try:
-            with self._savepoint(key, _is_waiting) if may_wait else contextlib.nullcontext():
-                self._save(key)
-                # No lock may go to a session that has ended.
-                for session in self._objects.header(key[0]).ending if self._is_ending else ():
-                    waits.end_session(session)
-                return super().method(*key, method)(*arguments[0], **arguments[1])
+            return self._with_savepoint(key, run, _is_waiting) if may_wait else run()
         except UnblockingReturn as error:
             waits.blocking_outcome(error)
             return error.returnvalue
@@ -326,10 +316,6 @@ class AtomicHost(StoreHost):
         if key not in self._removed:
             self._removed.append(key)
 
-    def _finish_removals(self) -> None:
-        while self._removed:
-            self.remove(*self._removed.pop())
-
 
 def _is_failure(error: BaseException) -> bool:
     return not isinstance(error, (BlockingReturn, UnblockingReturn))
@@ -342,11 +328,20 @@ def _is_waiting(error: BaseException) -> bool:
 def _check_stack() -> None:
     """Leave room to load and pickle objects. Only a worker that has evicted one would need it."""
     try:
-        sys._getframe(sys.getrecursionlimit() - FRAMES_RESERVED)  # noqa: SLF001 - documented
+        sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - documented
     except ValueError:
         return
-    message = "the recursion is too deep for concoord.get or an atomic method"
-    raise RecursionError(message)
+    # Calls through C may count towards the limit, too. So try it.
+    try:
+        _recurse(FRAMES_RESERVED)
+    except RecursionError:
+        message = "the recursion is too deep for concoord.get or an atomic method"
+        raise RecursionError(message) from None
+
+
+def _recurse(levels: int) -> None:
+    if levels:
+        _recurse(levels - 1)
 
 
 def _check_result(result: object) -> None:

@@ -6,6 +6,7 @@ import pickle
 from typing import Any, TypeVar
 
 from concoord._host import pickling
+from concoord._host.by_name import slots_of
 from concoord._host.determinism import unguarded
 
 T = TypeVar("T")
@@ -26,19 +27,23 @@ def copy(value: T) -> T:
 
 
 def detached(value: Any) -> Any:
-    """Return a copy, or the `repr` of a value that has none. An exception gets copies of its parts.
-
-    Many exceptions don't survive a pickle, and none keeps its traceback.
-    """
-    if isinstance(value, BaseException):
-        value.args = tuple(map(_copy_or_text, value.args))
-        vars(value).update({name: _copy_or_text(part) for name, part in vars(value).items()})
-        return value
-    return _copy_or_text(value)
-
-
-def _copy_or_text(value: Any) -> Any:
+    """Return a copy of a value or an exception if it can be made, and otherwise the original."""
     try:
-        return copy(value)
+        return _copy_exception(value) if isinstance(value, BaseException) else copy(value)
     except Exception:
-        return repr(value)
+        return value
+
+
+def _copy_exception(error: BaseException) -> BaseException:
+    """Pickle would call `__init__`, which often takes other arguments than the exception has."""
+    cls: Any = type(error)
+    if IMMUTABLE.issuperset(map(type, (*error.args, *vars(error).values()))):
+        return error
+    args, attributes = copy((error.args, vars(error)))
+    copied: BaseException = cls.__new__(cls, *args)
+    vars(copied).update(attributes)
+    # Built-in classes keep some attributes in slots.
+    for name, slot in slots_of(cls).items():
+        if not name.startswith("__") and hasattr(error, name):
+            slot.__set__(copied, copy(getattr(error, name)))
+    return copied

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import functools
 import itertools
@@ -17,7 +16,7 @@ from concoord._interface import CREATE, module_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from concoord._host.host import Step
     from concoord._host.waits import Key
@@ -45,7 +44,7 @@ class LocalObjects:
         self._numbers = itertools.count(1)
         self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
-        with _isolated(None):
+        with _Isolated(None):
             self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
 
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
@@ -58,7 +57,7 @@ class LocalObjects:
     def names(self, cls: type) -> list[str]:
         """Return the names of the objects of a class, in order."""
         class_name, _ = self._key(cls, "")
-        with _isolated(self._host):
+        with _Isolated(self._host):
             return self._host.names(class_name, None, self._host.count(class_name))
 
     def advance(self, seconds: float = 0, **units: float) -> None:
@@ -68,7 +67,7 @@ class LocalObjects:
             message = "time can't go back"
             raise ValueError(message)
         end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
-        with _isolated(self._host):
+        with _Isolated(self._host):
             due = self._host.wake_at()
             while due is not None and due <= end_ms:
                 self._clock_ms = max(self._clock_ms, due)
@@ -81,7 +80,7 @@ class LocalObjects:
 
     def end_session(self) -> None:
         """Release the locks of the client, and make the calls of `call_when_lost`."""
-        with _isolated(self._host):
+        with _Isolated(self._host):
             self._begin(None, "")
             self._host.end_session(SESSION)
             self._host.take_ended()
@@ -100,7 +99,7 @@ class LocalObjects:
 
     def _call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
         host, (args, kwargs) = self._host, copy((args, kwargs))
-        with _isolated(host):
+        with _Isolated(host):
             self._begin(key, method)
             try:
                 function = (host.creator if method == CREATE else host.method)(*key, method)
@@ -157,13 +156,19 @@ class _EmptyStore:
         return []
 
 
-@contextlib.contextmanager
-def _isolated(host: AtomicHost | None) -> Iterator[None]:
-    """Let the functions of `concoord` use these objects, in a `with` block."""
-    before = other_objects.set_objects(host)
-    try:
-        with _waits.separate():
-            yield
-    finally:
+class _Isolated:
+    """Lets the functions of `concoord` use these objects, in a `with` block."""
+
+    def __init__(self, host: AtomicHost | None) -> None:
+        self._host = host
+        self._before = other_objects.set_objects(host), _waits.current()
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        if self._host is not None:
+            self._host.begin_read(0)  # leaves the current object
         determinism.end()
-        other_objects.set_objects(before)
+        other_objects.set_objects(self._before[0])
+        _waits.set_current(self._before[1])

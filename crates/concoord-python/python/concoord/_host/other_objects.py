@@ -15,11 +15,13 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
 
+NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
+
 
 class Objects(Protocol):
     """The objects that the running method belongs to."""
 
-    def run_atomic(self, name: str, function: Callable[[], T]) -> T: ...
+    def run_atomic(self, method: Callable[..., Any], function: Callable[[], T]) -> T: ...
 
     def check_get(self, cls: type, name: str) -> None: ...
 
@@ -50,7 +52,7 @@ def _current(function: str) -> Objects:
     if _is_version_1():
         message = f"{function} needs ConCoord 2.1 or later on all replicas"
     elif determinism.is_loading():
-        message = f"a constructor can't use {function}: store the name, and do that in a method"
+        message = NOT_IN_CONSTRUCTOR
     else:
         message = (
             f"{function} works only in methods of replicated objects. In a test, call them through "
@@ -71,9 +73,7 @@ def atomic(method: F) -> F:
         # Outside of a replicated state there is nothing to undo.
         if _objects is None and not _is_version_1():
             return method(*args, **kwargs)
-        return _current("concoord.atomic").run_atomic(
-            method.__name__, lambda: method(*args, **kwargs)
-        )
+        return _current("concoord.atomic").run_atomic(run, lambda: method(*args, **kwargs))
 
     return cast("F", run)
 

@@ -90,7 +90,12 @@ def _move_state(source: Any, to: Any) -> None:
     for slot in slots_of(cls).values():
         with contextlib.suppress(AttributeError):
             slot.__set__(to, slot.__get__(source))
-    if container := _container_of(cls):
+    container = _container_of(cls)
+    if container is collections.OrderedDict:
+        # Its `update` would call methods that the class has overridden.
+        for key in container.__iter__(source):
+            container.__setitem__(to, key, dict.__getitem__(source, key))
+    elif container:
         getattr(container, CONTAINERS[container])(to, source)
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 import pickle
 import sys
 from typing import TYPE_CHECKING, Any
@@ -27,6 +28,7 @@ from concoord._host.objects import Objects
 from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header, Loaded
 from concoord._host.state import fork, open_pipe
 from concoord._host.strikes import Strikes
+from concoord._interface import INIT
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -66,6 +68,10 @@ class StoreHost(Host):
         # Any header will do, as long as all replicas use the same one.
         self._strikes = self._objects.header(min(classes)).strikes if classes else Strikes()
         self._defers_sweep = False
+        self._quiet_until: float = 0
+        """No timer is due before this time, as long as no step runs."""
+        self._removed: list[Key] = []
+        """The objects that have called `remove_self`, and whose methods have not ended."""
         self._has_overdue_timers = False
         self._is_ending = self._has_ending()
         self._nobody = _waits.Waits()
@@ -90,10 +96,11 @@ class StoreHost(Host):
         """Begin a log entry, or a further part of it. Timers fire with the first part only."""
         determinism.begin(index, time_ms)
         self._clock = max(self._clock, clock_ms)
+        is_quiet, self._quiet_until = self._clock < self._quiet_until, 0
         if index == self._index:
             return
         self._index, self._entry = index, self._entry + 1
-        self._has_overdue_timers, due = False, self._overdue()
+        self._has_overdue_timers, due = False, None if is_quiet else self._overdue()
         if due is not None and self._strikes != Strikes() and self._awaits_sweep(due):
             # Its share of the sweep would run before its timer, and so share the blame.
             self._has_overdue_timers, due = not skips_first, None
@@ -103,6 +110,10 @@ class StoreHost(Host):
                 self._drop_timer(due)
             return
         self._strikes.timers = 0
+        if due is not None:
+            self._fire_timers(due)
+
+    def _fire_timers(self, due: Key | None) -> None:
         for _ in range(TIMERS_MAX):
             if due is None:
                 return
@@ -117,32 +128,57 @@ class StoreHost(Host):
         super().begin_read(time_ms)
 
     def begin_step(self, step: Step, /) -> None:
-        """Begin a step."""
+        """Begin a step. Each call passes here, so the usual case calls no further method."""
+        if self._removed:
+            self._finish_removals()
         key = step[4]
         if key is not None:
-            self._end_pending_sessions(key)
-            if self._has_overdue_timers:
-                while self._fire_next(key):
-                    pass
-            if self._hooked:
-                self._call_lost_hook(key)
-            self._enter(key)
-            _waits.current().step = step
+            if self._is_ending or self._has_overdue_timers or self._hooked:
+                self._do_share_of(key)
+            current = self._current
+            if current is None or current[0] != key or current[1].entry != self._entry:
+                self._enter(key)
+                _waits.current().step = step
+            else:
+                current[1].waits.step = step
         # Random numbers depend on the step only, so that they don't change if another step of the
         # entry is skipped, or was executed by an earlier worker.
         self._draws.step = step
 
+    def _do_share_of(self, key: Key) -> None:
+        self._end_pending_sessions(key)
+        while self._has_overdue_timers and self._fire_next(key):
+            pass
+        self._call_lost_hook(key)
+
+    def method(self, class_name: str, name: str, method: str) -> Any:
+        """Return a method of the object of this step. Create the object if it does not exist."""
+        hosted = self._classes[class_name]
+        # The log contains a read if that acknowledges replies.
+        if method in hosted.read_only:
+            return self.method_for_read(class_name, name, method)
+        if self._current is None or self._current[1].instance is None or method == INIT:
+            return super().method(class_name, name, method)
+        return hosted.method(self._current[1].instance, method)
+
     def take_ended(self) -> list[tuple[int, int, Any]]:
         """Return the parked calls that ended: session, sequence number, result or exception."""
-        self._leave()
+        if self._removed:
+            self._finish_removals()
+        if self._current is not None:
+            self._collect_ended(self._current[1].waits)
         ended, self._ended = self._ended, []
         return ended
 
     def wake_at(self) -> int | None:
         """Return when the next `wake` is due, or `None`."""
+        if self._removed:
+            self._finish_removals()
         first = self._first_due()
+        self._quiet_until = math.inf if first is None else first[0]
         # The leader proposes one entry for each time that it is told.
-        if (self._has_overdue_timers and first and first[0] <= self._clock) or self._is_sweeping():
+        is_overdue = self._has_overdue_timers and self._quiet_until <= self._clock
+        if is_overdue or self._is_ending or (self._hooked and self._next_swept()):
             return self._clock + 1
         return None if first is None else first[0]
 
@@ -374,6 +410,14 @@ class StoreHost(Host):
     def _replace(self, key: Key, instance: Any) -> None:
         self._objects.replace(key, instance)
 
+    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
+        super()._call_internally(key, method, *args, **kwargs)
+        self._finish_removals()
+
+    def _finish_removals(self) -> None:
+        while self._removed:
+            self.remove(*self._removed.pop())
+
     def _objects_of(self, class_name: str, prefix: bytes) -> list[Key]:
         """Return the objects of the first keys with that prefix in the index of sessions.
 
@@ -436,15 +480,11 @@ class StoreHost(Host):
     def _has_ending(self) -> bool:
         return any(self._objects.header(name).ending for name in self._classes)
 
-    def _is_sweeping(self) -> bool:
-        if self._is_ending or not self._hooked:
-            return self._is_ending
-        return any(self._objects.header(name).pending for name in self._hooked)
-
     def _first_due(self) -> tuple[int, Key] | None:
-        self._leave()
         if self._due is None:
             self._due = DueObjects(self._objects, self._classes)
+        elif self._current is not None:
+            self._due.update(*self._current)
         return self._due.first()
 
     def _overdue(self) -> Key | None:
