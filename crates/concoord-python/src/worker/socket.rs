@@ -26,19 +26,17 @@ pub(super) fn receive(
     snapshots: &mut [Snapshot],
     buffer: &mut [u8],
 ) -> io::Result<bool> {
-    if !snapshots.is_empty() {
-        let mut ready = vec![PollFd::new(socket, PollFlags::IN)];
-        ready.extend(snapshots.iter().map(|snapshot| PollFd::new(&snapshot.pipe, PollFlags::IN)));
-        poll(&mut ready, None)?;
-        let ready: Vec<bool> = ready.iter().map(|each| !each.revents().is_empty()).collect();
-        let (socket_ready, snapshots_ready) = ready.split_first().expect("the socket is the first");
-        for (snapshot, _) in snapshots.iter_mut().zip(snapshots_ready).filter(|(_, ready)| **ready)
-        {
-            snapshot.read_status()?;
-        }
-        if !socket_ready {
-            return Ok(true);
-        }
+    // Even for the socket alone: a blocked read also wakes whenever the replica reads an answer.
+    let mut ready = vec![PollFd::new(socket, PollFlags::IN)];
+    ready.extend(snapshots.iter().map(|snapshot| PollFd::new(&snapshot.pipe, PollFlags::IN)));
+    poll(&mut ready, None)?;
+    let ready: Vec<bool> = ready.iter().map(|each| !each.revents().is_empty()).collect();
+    let (socket_ready, snapshots_ready) = ready.split_first().expect("the socket is the first");
+    for (snapshot, _) in snapshots.iter_mut().zip(snapshots_ready).filter(|(_, ready)| **ready) {
+        snapshot.read_status()?;
+    }
+    if !socket_ready {
+        return Ok(true);
     }
     let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
