@@ -109,7 +109,7 @@ def _try_snapshot(program: Program, cls: type) -> Iterator[Finding]:
         yield from _report(program, _definition(program, "__init__"), "constructor", problem)
         return
     try:
-        ObjectSerializer(cls, cls).check(cls.__name__, instance)
+        ObjectSerializer(cls, lambda _: cls()).check(cls.__name__, instance)
     except LoadError as error:
         # The message names the attribute, unless the class has its own format.
         attribute = re.search(r": self\.(\w+)", str(error))
