@@ -266,9 +266,11 @@ impl Replica {
 
     /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
-        if !self.has_ended() {
-            // It may end by itself at this moment.
-            kill_process(self.pid(), Signal::KILL).unwrap_or_default();
+        // It may end by itself at this moment.
+        if !self.has_ended()
+            && let Some(pid) = self.pid_if_alive()
+        {
+            kill_process(pid, Signal::KILL).unwrap_or_default();
         }
         self.wait_for_exit();
     }
@@ -298,14 +300,17 @@ impl Replica {
 
     /// The process id of the replica in the namespace of this process.
     pub(crate) fn pid(&self) -> Pid {
+        self.pid_if_alive().expect("unshare has one child, the replica")
+    }
+
+    fn pid_if_alive(&self) -> Option<Pid> {
         let child = self.child.id();
         if self.setup.shared_pids {
-            return Pid::from_child(&self.child);
+            return Some(Pid::from_child(&self.child));
         }
         let children = format!("/proc/{child}/task/{child}/children");
         let children = fs::read_to_string(children).expect("the kernel lists child processes");
-        let pid = children.trim().parse().ok().and_then(Pid::from_raw);
-        pid.expect("unshare has one child, the replica")
+        children.trim().parse().ok().and_then(Pid::from_raw)
     }
 }
 

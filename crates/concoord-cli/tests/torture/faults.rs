@@ -326,7 +326,8 @@ fn fill(cluster: &mut Cluster, host: u8, hold: Duration) {
     let replica = cluster.replica(host);
     until("the disk is full", || has_logged(replica, before, "no entries until there is space"));
     sleep(hold);
-    let full = replica.log().len();
+    // Deleting its own files may have made room already.
+    let full = replica.log().rfind("no entries until there is space").unwrap_or(before);
     faulty_disk::free(&folder);
     until("the replica continues", || {
         // After the dead timeout, the others remove it. It then deletes its files and joins again.
