@@ -203,6 +203,11 @@ impl HostedSteps {
         (self.unfinished.first_key_value().map(|(number, _)| *number), self.last_number)
     }
 
+    /// Returns the entry of the unfinished step with that number.
+    pub(crate) fn index_of(&self, number: u64) -> Option<u64> {
+        self.unfinished.get(&number).map(|step| step.index)
+    }
+
     /// Returns how many steps the worker has not finished.
     pub(crate) fn count(&self) -> usize {
         self.unfinished.len()

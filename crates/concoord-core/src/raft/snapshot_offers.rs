@@ -126,6 +126,13 @@ impl Consensus {
         self.node.mut_store().offers.offer(by).is_wanted.take()
     }
 
+    /// Whether this leader knows that a peer lacks the entry at that index, since it has rejected
+    /// all of the log.
+    pub(crate) fn is_behind_log(&self, id: ReplicaId, index: u64) -> bool {
+        let start = self.node.store().start();
+        index > start && self.node.raft.prs().get(id.0).is_some_and(|peer| peer.next_idx <= start)
+    }
+
     /// Returns the position of the last applied entry, for a snapshot of the present state.
     pub(crate) fn position(&self) -> SnapshotPosition {
         let index = self.applied_index();

@@ -29,6 +29,12 @@ fn upgrades_take_effect_once_under_faults() {
     for_seeds("upgrades_take_effect_once_under_faults", &EXPECTED, upgrades);
 }
 
+/// A call crashes the workers of two voters, and the third needs a snapshot from one of them.
+#[test]
+fn crashing_call_is_skipped_although_a_voter_is_behind_the_log() {
+    upgrades(449);
+}
+
 pub(crate) fn upgrades(seed: u64) -> World {
     let mut world = World::new(seed ^ 0xC0DE_0000);
     world.hosted = true;

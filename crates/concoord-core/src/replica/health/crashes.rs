@@ -8,9 +8,9 @@
 //! 2. A replica on which the call has run says so: its reply may have reached the client, so the
 //!    call can't be skipped. After [`RAN_TIMEOUT`] the replica that can't run it joins again, to
 //!    install the state of the others.
-//! 3. If a majority of the replicas with objects has reported the call, and the rest is silent, the
-//!    leader proposes [`Command::Skip`](crate::format::entry::Command::Skip). No replica runs the call any
-//!    more.
+//! 3. If a majority of the replicas with objects has reported the call, and the rest is silent or
+//!    behind the leader's log, the leader proposes
+//!    [`Command::Skip`](crate::format::entry::Command::Skip). No replica runs the call any more.
 //!
 //! # Examples
 //!
@@ -104,11 +104,14 @@ impl Crashes {
         if !facts.is_serving_leader() {
             return None;
         }
+        // A replica that needs a snapshot may wait for this worker, and so never get the call.
+        let index = self.stuck.and_then(|number| facts.machine.steps().index_of(number));
+        let lacks_call = |id| index.is_some_and(|index| facts.consensus.is_behind_log(id, index));
         let mut crashed = 0;
         for id in &voters {
             if self.reports.get(id) == Some(&call) {
                 crashed += 1;
-            } else if *id == me || !facts.is_silent(*id) {
+            } else if *id == me || !(facts.is_silent(*id) || lacks_call(*id)) {
                 // A replica that can answer may have run the call.
                 return None;
             }
