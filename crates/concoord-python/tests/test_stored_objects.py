@@ -8,6 +8,7 @@ import random
 import re
 import socket
 import sys
+import time
 from pathlib import Path
 
 import frames
@@ -349,6 +350,28 @@ def test_large_object_that_gains_a_set_is_loaded_again_by_the_next_checkpoint() 
         worker.apply(("keep", ("set", {1, 2})), call("other", "increment", of=name))
         assert worker.checkpoint() is None
         assert objects_in(worker.checkpoint()) == {"", "other"}
+
+
+def test_large_object_with_a_set_is_loaded_only_by_checkpoints_that_save_it(capfd) -> None:
+    with WorkerProcess(ACCOUNT, cached_objects=1) as worker:
+        worker.apply(call("large", "fill", 12 << 20), call("large", "tag", 1), call(0, "tag", 1))
+        worker.checkpoint()
+        worker.store.read.clear()
+        for name in ("large", 0, "", "large"):
+            look(worker, name)
+        assert b"olarge" not in worker.store.read
+        # The worker has grown, which it notices only so often.
+        time.sleep(0.05)
+        worker.apply(call("large", "tag", 2))
+        look(worker, 0)
+        worker.is_checkpoint_due = False
+        worker.apply(*(call(name, "tag", 1) for name in range(1100)))
+        look(worker, 0)
+        assert not worker.is_checkpoint_due, "it takes long to save, so more must change first"
+        assert "large" in objects_in(worker.checkpoint())
+        worker.apply(call(0, "tag", 2))
+        assert objects_in(worker.checkpoint()) == {"0"}
+    assert capfd.readouterr().err.count("'large' of stored.Account has more than 2 MiB") == 1
 
 
 def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None:

@@ -6,7 +6,8 @@ them a changed object stays in memory. One that has not changed is what its reco
 worker may drop it at any time.
 
 A large object is the exception. It has no sets, and stays in memory as it is. A forked process
-writes it, so that calls continue.
+writes it, so that calls continue. One of that size with sets must be loaded again at a checkpoint,
+but at no other time: it is never evicted either.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import collections
 import gc
 import itertools
+import sys
 from typing import TYPE_CHECKING
 
 from concoord._host import version as _version
@@ -48,7 +50,14 @@ CHANGED_MAX = 1000
 CHANGED_MIN = 16
 """More than these do so as well, if they take more memory than the cache."""
 
+CHANGED_FACTOR_MAX = 10
+"""Each MiB of changed large objects costs about as much to write as `CHANGED_MAX` small ones. So it
+raises their limit by as many, up to this factor."""
+
 PAGE_KEYS = 1000
+
+PAUSE_BYTES = 2 << 20
+"""Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it."""
 
 GARBAGE_BYTES_MIN = 32 << 20
 """Garbage is collected once the records of dropped objects exceed this size and the cache."""
@@ -65,9 +74,10 @@ class Objects:
         self._classes = classes
         self._records = records
         self.changed: dict[Key, Loaded] = {}
-        self._changed_size = 0
+        self._changed_size = self._changed_large_size = 0
         self._is_checkpoint_due = False
         self._large: dict[Key, Loaded] = {}
+        """The objects that are never evicted."""
         self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
         self._cache_size = 0
         self._limit, self._limit_is_count = records.cache_limit
@@ -75,6 +85,7 @@ class Objects:
         self._headers: dict[str, tuple[Header, bytes | None]] = {}
         self._forked: dict[Key, Loaded] = {}
         self._dropped_size = 0
+        self._warned: set[Key] = set()
         if _version.is_worker:
             gc.set_threshold(YOUNG_CONTAINERS_MAX)
 
@@ -124,8 +135,12 @@ class Objects:
         if self._cache.pop(key, None) is not None:
             self._cache_size -= self._size_in_cache(loaded)
             self._changed_size += self._size_in_cache(loaded)
+        elif key in self._large:
+            self._changed_large_size += loaded.size
         count = len(self.changed)
-        if count % CHANGED_MAX == 0 or (count > CHANGED_MIN and self._changed_size > self._limit):
+        factor = min(self._changed_large_size // LARGE_BYTES, CHANGED_FACTOR_MAX)
+        are_many = count % CHANGED_MAX == 0 and count >= factor * CHANGED_MAX
+        if are_many or (count > CHANGED_MIN and self._changed_size > self._limit):
             self._is_checkpoint_due, self._changed_size = True, 0
         return loaded
 
@@ -177,7 +192,7 @@ class Objects:
 
         Return the id of the process that does so, or 0 if they are written. `saved` must follow.
         """
-        self._fetched, self._changed_size, failures = {}, 0, []
+        self._fetched, self._changed_size, self._changed_large_size, failures = {}, 0, 0, []
         changed, self.changed = self.changed, {}
         with _waits.separate():
             for count, (key, loaded) in enumerate(changed.items(), 1):
@@ -239,6 +254,9 @@ class Objects:
             pickled, copy = self._round_trip(key, loaded)
             copy.version, copy.index_keys = loaded.version, loaded.index_keys
             copy.is_large = len(pickled) > LARGE_BYTES and not copy.has_sets()
+            if not copy.is_large and copy.size > PAUSE_BYTES and key not in self._warned:
+                self._warned.add(key)
+                _warn_of_pause(key)
             record = pickled + LARGE if copy.is_large else pickled
             self._records.set(class_name, OBJECT + name, loaded.version, record)
             self._large.pop(key, None)
@@ -288,7 +306,7 @@ class Objects:
 
     def _keep(self, key: Key, loaded: Loaded) -> None:
         """Keep an unchanged object. Drop those that were not used for the longest time."""
-        if loaded.is_large:
+        if loaded.is_large or loaded.size > LARGE_BYTES:
             self._large[key] = loaded
             return
         while self._cache and self._cache_size + self._size_in_cache(loaded) > self._limit:
@@ -312,6 +330,13 @@ class Objects:
 
     def _size_in_cache(self, loaded: Loaded) -> int:
         return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
+
+
+def _warn_of_pause(key: Key) -> None:
+    sys.stderr.write(
+        f"{_described(key)} has more than {PAUSE_BYTES >> 20} MiB and contains a set, so hosted "
+        "calls wait whenever it is saved: use a dict in place of the set, or split the object\n"
+    )
 
 
 def _described(key: Key) -> str:
