@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.ownership import (
     Ownership,
     closed_client,
@@ -24,7 +24,7 @@ from concoord._client.proxy import (
     parties,
 )
 from concoord._client.session import Session
-from concoord._concoord import Client, LoopCalls
+from concoord._concoord import Client
 from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
@@ -42,55 +42,6 @@ if TYPE_CHECKING:
     from concoord._client.builtin_objects import Roles
     from concoord._client.proxy import Party
 
-# The attributes that store the `LoopCalls` of an event loop and the number of a task. Each call
-# reads both, and a `WeakKeyDictionary` would take five times as long.
-_CALLS = "_concoord_calls"
-_CALLER = "_concoord_caller"
-
-_callers = itertools.count(1)
-
-
-def _calls_of(loop: asyncio.AbstractEventLoop) -> LoopCalls:
-    """Return the `LoopCalls` of an event loop. Create and register them at the first call."""
-    calls: LoopCalls | None = getattr(loop, _CALLS, None)
-    if calls is None:
-        calls = LoopCalls()
-        setattr(loop, _CALLS, calls)
-        loop.add_reader(calls.fileno(), calls.exchange)
-    return calls
-
-
-def _caller(loop: asyncio.AbstractEventLoop | None = None) -> int:
-    """Return the caller number of the running task."""
-    task = asyncio.current_task(loop)
-    number: int | None = getattr(task, _CALLER, None)
-    if number is None:
-        number = next(_callers)
-        setattr(task, _CALLER, number)
-    return number
-
-
-async def call(
-    client: Client,
-    method: str,
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-    caller: int | None = None,
-) -> Any:
-    """Call an object. The caller is the running task, unless `caller` is given.
-
-    All calls that tasks make in one turn of the event loop are sent together.
-    """
-    loop = asyncio.get_running_loop()
-    calls = _calls_of(loop)
-    caller = _caller(loop) if caller is None else caller
-    number, future = calls.start(loop, client, caller, method, args, kwargs)
-    try:
-        return await future
-    except BaseException:
-        calls.give_up(number)
-        raise
-
 
 class Watch:
     """The changes of an object, for `async for`. `await` it to wait until the watch has begun."""
@@ -99,7 +50,7 @@ class Watch:
 
     def __init__(self, client: Client) -> None:
         """Start the watch in the running event loop."""
-        watcher = next(_callers)
+        watcher = next(callers)
         self.begun: asyncio.Task[int] = asyncio.create_task(call(client, WATCH, (), {}, watcher))
         self._changes = _changes(client, watcher, self.begun)
         # `_changes` ends the watch in its `finally` block, which does not run if it was never
@@ -319,7 +270,7 @@ class Holder(Proxy):
             if name != "_client":
                 return object.__getattribute__(self, name)
             with contextlib.suppress(RuntimeError):
-                if has_to_release(self._borrowed.called_by(_caller())):
+                if has_to_release(self._borrowed.called_by(task_caller())):
                     return self._borrowed
             return closed_client(type(self), self._borrowed)
 
@@ -335,7 +286,7 @@ class Holder(Proxy):
     @property
     def _own(self) -> Client:
         """The client, with the running task as its caller."""
-        return self._client.called_by(_caller())
+        return self._client.called_by(task_caller())
 
     @property
     def token(self) -> int:
