@@ -58,7 +58,6 @@ use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{StepProgress, ToWorker};
-use concoord_protocol::version::Version;
 
 pub use self::checkpoint_progress::CheckpointProgress;
 pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
@@ -168,9 +167,7 @@ impl Journal {
         match action {
             WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
-                if version < Version::V2 {
-                    return self.blocks.request_if_due(&mut self.requests);
-                }
+                return self.blocks.request_if_due(version, &mut self.requests);
             }
             WorkerAction::Read { time_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, version, calls });

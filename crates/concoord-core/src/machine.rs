@@ -140,16 +140,12 @@ impl Machine {
             // A backup keeps its version, since its state may not fit an earlier one.
             state.view.version = if is_backup { version.max(state.view.version) } else { version };
         }
-        if state.view.version < Version::V2 {
-            version1::limit_embedded(state, self.objects.classes());
-        } else {
-            version1::drop_hosted_names(state);
-        }
+        version1::fit_founded(state, self.objects.classes());
     }
 
-    /// Sets the quotas of a new cluster, unless it has version 1.
+    /// Sets the quotas of a new cluster.
     pub(crate) fn set_first_quotas(&mut self, limits: PerQuota) {
-        if self.state.has_store() {
+        if !version1::lacks(&self.state, Operation::SetQuotas) {
             self.state.quotas.set_first(limits);
         }
     }
@@ -215,9 +211,7 @@ impl Machine {
         if !state.view.is_valid() {
             return Err(RestoreError::ImpossibleView);
         }
-        if state.view.version < Version::V2 {
-            version1::limit_embedded(state, self.objects.classes());
-        }
+        version1::limit_embedded(state, self.objects.classes());
         check_registered(&state.catalog.embedded, self.objects.classes())?;
         if let Content::Tables(view) = &snapshot.content {
             let table = view.whole(TABLE);
@@ -299,9 +293,7 @@ impl Machine {
             }
             Command::Checkpoint(since) => {
                 // Several requests may be in the log. Only the first one has an effect.
-                if since == at.state.last_checkpoint
-                    && (at.state.has_store() || version1::has_checkpoints(at.state))
-                {
+                if since == at.state.last_checkpoint && !version1::ignores_checkpoint(at.state) {
                     at.checkpoint();
                 }
             }
@@ -330,18 +322,14 @@ impl Machine {
 
     /// Applies the change of the view in the entry at `index`. Returns whether a checkpoint follows.
     pub(crate) fn apply_change(&mut self, index: u64, change: Change) -> bool {
-        let had_store = self.state.has_store();
+        let before = self.state.view.version;
         // A new member needs a snapshot in which it is one.
         let adds_member = matches!(&change, Change::Add(member) if !member.witness);
         self.state.view.apply(change);
         // A replica that joins now must not depend on a later entry for this: it may continue alone
         // before it applies one.
         self.state.skip_steps_lost_by_force();
-        let gets_store = self.state.has_store() && !had_store;
-        if gets_store {
-            version1::drop_hosted_names(&mut self.state);
-        }
-        let is_checkpoint = gets_store || had_store && adds_member;
+        let is_checkpoint = version1::view_changed(&mut self.state, before).unwrap_or(adds_member);
         if is_checkpoint {
             self.state.last_checkpoint = index;
         }
@@ -506,18 +494,15 @@ impl Machine {
         self.steps.with_deferred(&self.state).next().map_or(self.state.step, |first| first.step - 1)
     }
 
-    /// Returns a digest of the sessions and of the results of all calls. In version 1 it also covers
-    /// the objects in this process, and so takes long.
+    /// Returns a digest of the sessions and of the results of all calls.
     ///
     /// Returns 0 while the worker has unfinished calls. The state then contains more than the last
     /// finished entry, and replicas may differ in the rest.
     pub(crate) fn digest(&self) -> u64 {
         if self.steps.count() > 0 {
-            0
-        } else {
-            let objects = if self.state.has_store() { Vec::new() } else { self.objects.encode() };
-            self.state.digest(version1::digest(&objects))
+            return 0;
         }
+        self.state.digest(version1::digest(&self.state, &self.objects))
     }
 }
 

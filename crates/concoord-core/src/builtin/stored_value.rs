@@ -66,9 +66,13 @@ impl StoredValue {
         Output::Encoded(self.0.clone())
     }
 
-    /// Whether `compare_and_set` takes the two as equal. From version 2 on, spellings don't matter.
+    /// Whether `compare_and_set` takes the two as equal. Spellings don't matter.
     pub(crate) fn matches(&self, other: &Self, version: Version) -> bool {
-        if version < Version::V2 { self == other } else { spelling::is_same(&self.0, &other.0) }
+        if super::version1::distinguishes_spellings(version) {
+            self == other
+        } else {
+            spelling::is_same(&self.0, &other.0)
+        }
     }
 
     /// Whether the value may have other spellings.

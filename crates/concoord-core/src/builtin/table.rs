@@ -143,7 +143,10 @@ impl<T: TableItem> Table<T> {
     /// another spelling. Version 1 may have stored several: then the exact one comes first, then
     /// the normal form, then the oldest.
     pub(crate) fn resolve(&self, key: Key, version: Version) -> Key {
-        if version < Version::V2 || !key.id.may_vary() || self.entries.contains_key(&key.id) {
+        if super::version1::distinguishes_spellings(version)
+            || !key.id.may_vary()
+            || self.entries.contains_key(&key.id)
+        {
             return key;
         }
         let normal = key.original.normal_id().unwrap_or_else(|| key.id.clone());

@@ -2,6 +2,7 @@
 
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{SnapshotId, ToWorker};
+use concoord_protocol::version::Version;
 
 use super::request_list::RequestList;
 use super::{Journal, SavedState, StartingState};
@@ -62,8 +63,15 @@ impl Journal {
 impl BlockSchedule {
     /// Requests a newer state if too many calls would have to run again. If the state has sets, the
     /// core requests it, because the log must name the index of a checkpoint.
-    pub(super) fn request_if_due(&mut self, requests: &mut RequestList) -> Option<Event> {
-        if self.is_pending || !requests.exceed_limit(2_usize.saturating_pow(self.failures)) {
+    pub(super) fn request_if_due(
+        &mut self,
+        version: Version,
+        requests: &mut RequestList,
+    ) -> Option<Event> {
+        if version >= Version::V2
+            || self.is_pending
+            || !requests.exceed_limit(2_usize.saturating_pow(self.failures))
+        {
             return None;
         }
         self.number += 1;

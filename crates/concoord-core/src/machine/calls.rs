@@ -8,13 +8,11 @@ use concoord_protocol::classes::ClassKind;
 use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
-use concoord_protocol::version::Version;
 
 use super::applying::{Applying, outcome_of, raised};
 use super::catalog::{Catalog, FoundClass};
-use super::directory::ObjectId;
 use super::hosted_steps::HostedSteps;
-use super::objects::{Objects, logged_result_limit};
+use super::objects::Objects;
 use super::state::State;
 use super::{queries, quota_rules, upgrade_steps, version1, watch_calls};
 
@@ -56,7 +54,7 @@ pub(super) fn run(
         }
         // The log contains a read if that acknowledges replies. It must not create its object.
         Target::Method(class) if !call.received.is_empty() && target.is_read_only(&call.method) => {
-            let limit = logged_result_limit(at.state.view.version);
+            let limit = version1::logged_result_limit(at.state.view.version);
             at.finish(call.id(), objects.read(at.state, class.name(), &call, limit));
         }
         Target::Method(class) => objects.call(at, class.name(), &call),
@@ -78,7 +76,11 @@ pub(super) fn run(
                 (Operation::Upgrade, _) => {
                     return upgrade_steps::begin(at, steps, objects.classes(), &call, &arguments);
                 }
-                (Operation::Remove, Some(class)) => remove(at, objects, steps, class, &call.object),
+                (Operation::Remove, Some(class)) => {
+                    let name = &call.object.name;
+                    version1::remove(at, objects, steps, class, name)
+                        .unwrap_or_else(|| Ok(remove(at, objects, class.name(), name)))
+                }
                 (Operation::Revoke, _) => revoke(at.state, &arguments),
                 (Operation::SetQuotas, _) => at.state.quotas.change(&arguments),
                 _ if operation.must_bypass_log() => {
@@ -175,7 +177,7 @@ fn target<'a>(
 
 /// Returns the operation of a call, if the cluster version has it.
 fn operation_of(state: &State, call: &Call) -> Option<Operation> {
-    Operation::of(&call.method).filter(|it| *it != Operation::SetQuotas || state.has_store())
+    Operation::of(&call.method).filter(|it| !version1::lacks(state, *it))
 }
 
 fn check_method(class: FoundClass<'_>, method: &str) -> Result<(), Refusal> {
@@ -191,8 +193,8 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     let id = call.id();
     let is_create = Operation::of(&call.method) == Some(Operation::Create);
     let known = at.state.directory.find(class.name(), &call.object.name);
-    if is_create && is_permanent(at.state, known) {
-        return at.finish(id, version1::answer_creation(&call));
+    if is_create && let Some(outcome) = version1::answer_creation(at.state, known, &call) {
+        return at.finish(id, outcome);
     }
     // During the pause of an upgrade, either version may run the call, so the worker checks the method instead.
     if !is_create
@@ -205,11 +207,7 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
         watch_calls::notify_call(at, object, &call);
     }
-    // In version 1 the worker creates the object, but the log decides whether there is room for its name.
-    if known.is_none()
-        && !at.state.has_store()
-        && let Err(refusal) = at.state.directory.find_or_add(class.name(), &call.object.name)
-    {
+    if let Err(refusal) = version1::add_hosted_name(at.state, class.name(), &call.object.name) {
         return at.refuse(id, refusal);
     }
     at.state.sessions.start(id.session, id.sequence);
@@ -230,7 +228,7 @@ fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_
         matches!(operation, Operation::Remove | Operation::Describe)
             && class.is_some_and(FoundClass::is_hosted)
     };
-    concerns_hosted && state.has_store()
+    concerns_hosted && !version1::has_hosted_names(state)
 }
 
 /// Sends the worker such an operation.
@@ -290,11 +288,6 @@ fn method_call(id: CallId, class: &str, call: Call) -> MethodCall {
     MethodCall { id, thread, object, method, arguments }
 }
 
-/// Whether this is the default object of version 1, which always exists.
-fn is_permanent(state: &State, object: Option<ObjectId>) -> bool {
-    object == Some(ObjectId::FIRST) && state.view.version < Version::V2
-}
-
 fn watch(
     at: &mut Applying<'_>,
     objects: &mut Objects,
@@ -302,8 +295,7 @@ fn watch(
     call: &Call,
     arguments: &Arguments,
 ) {
-    // A watch that began under version 1 may still end.
-    if at.state.view.version >= Version::V2
+    if !version1::watches_anything(at.state)
         && !watch_calls::is_end(arguments)
         && !objects.sends_changes(class)
     {
@@ -321,29 +313,11 @@ fn watch(
     }
 }
 
-/// Deletes an object. Returns whether it existed.
-fn remove(
-    at: &mut Applying<'_>,
-    objects: &mut Objects,
-    steps: &mut HostedSteps,
-    class: FoundClass<'_>,
-    name: &ObjectName,
-) -> Result<Value, Exception> {
-    let name = ObjectName { class: class.name().into(), name: name.name.clone() };
-    let Some(id) = at.state.find(&name) else { return Ok(Value::Bool(false)) };
-    if is_permanent(at.state, Some(id)) {
-        let words = "the object that the cluster was started with can't be removed";
-        return Err(Exception::builtin("ValueError", words));
-    }
-    if at.state.view.version < Version::V2 {
-        objects.remove(at, id, &version1::old_name(&name, &at.state.catalog.default_class));
-    } else {
-        objects.remove(at, id, &name);
-    }
-    if class.is_hosted() {
-        steps.send_internal(at, HostedStep::Remove(name));
-    }
-    Ok(Value::Bool(true))
+/// Deletes an object of this process. Returns whether it existed.
+fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, name: &str) -> Value {
+    let Some(id) = at.state.directory.find(class, name) else { return false.into() };
+    objects.remove(at, id, &ObjectName { class: class.into(), name: name.into() });
+    true.into()
 }
 
 /// Records a revocation.

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value};
-use concoord_protocol::version::Version;
 
-use super::applying::{Applying, Effect, RESULT_LIMIT, outcome_of, raised};
+use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
 use super::records::{Loading, Saving};
@@ -191,7 +190,8 @@ impl Objects {
         let made = self.step(at, object, (id, call.thread), |instance, context| {
             context.guard = guard.map(|guard| guard.token);
             arguments.as_ref().map(|arguments| {
-                let (interface, limit) = (instance.interface(), logged_result_limit(version));
+                let (interface, limit) =
+                    (instance.interface(), version1::logged_result_limit(version));
                 instance.run(
                     &BoundCall::encoded(interface, method, arguments, limit, version)?,
                     context,
@@ -425,9 +425,4 @@ impl Objects {
             instance.lost(session, context);
         });
     }
-}
-
-/// Returns the limit for results of calls in the log. In version 1 their error has the exact size.
-pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
-    if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
 }

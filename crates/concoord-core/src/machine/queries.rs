@@ -15,6 +15,7 @@ use super::catalog::FoundClass;
 use super::directory::ObjectId;
 use super::objects::Objects;
 use super::state::State;
+use super::version1;
 use super::waits::Since;
 use crate::classes::Classes;
 
@@ -66,7 +67,7 @@ pub(super) fn names(state: &State, arguments: &Arguments) -> Vec<Listed> {
         _ => None,
     };
     let rank = |class| (class != catalog.default_class, class);
-    let is_in_worker = |class: &str| state.has_store() && catalog.code.has(class);
+    let is_in_worker = |class: &str| !version1::has_hosted_names(state) && catalog.code.has(class);
     let hosted = catalog.code.interfaces.iter().map(|interface| interface.class.as_str());
     let mut classes: Vec<&str> = directory.classes().chain(hosted).collect();
     classes.retain(|class| {
@@ -109,7 +110,7 @@ pub(super) fn describe(
     name: &ObjectName,
 ) -> Result<Value, Exception> {
     let id = state.directory.find(class.name(), &name.name);
-    if id.is_none() && class.is_hosted() && !state.has_store() {
+    if id.is_none() && class.is_hosted() && version1::has_hosted_names(state) {
         return Err(no_object(name));
     }
     let mut fields = vec![

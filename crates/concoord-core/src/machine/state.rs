@@ -7,7 +7,6 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, UpgradeId};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -18,6 +17,7 @@ use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::quota_state::Quotas;
 use super::records::{Loading, Saving};
+use super::version1;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::error::RestoreError;
@@ -84,11 +84,6 @@ impl State {
         self.directory.find(self.catalog.resolve(&name.class), &name.name)
     }
 
-    /// Whether the store has the state, and the worker the names of the hosted objects.
-    pub(crate) fn has_store(&self) -> bool {
-        self.view.version >= Version::V2
-    }
-
     /// Whether the steps of hosted objects wait for the end of an upgrade.
     pub(crate) fn is_paused(&self) -> bool {
         self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_paused)
@@ -122,7 +117,7 @@ impl State {
     /// Call it only after all entries of earlier terms: these must issue the same tokens as at the
     /// former leader.
     pub(crate) fn skip_steps_lost_by_force(&mut self) {
-        if self.view.fork.cause == Cause::Forced && self.view.version >= Version::V2 {
+        if self.view.fork.cause == Cause::Forced && !version1::reuses_lost_steps(self) {
             self.skip_lost_steps(self.view.fork.since_ms);
         }
     }

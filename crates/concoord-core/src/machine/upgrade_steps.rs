@@ -9,7 +9,6 @@ use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::code::{Migration, UpgradeError};
 use concoord_protocol::message::{HostedStep, Listed, Query};
 use concoord_protocol::value::Arguments;
-use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect};
 use super::catalog::{Catalog, check_registered};
@@ -46,7 +45,7 @@ pub(super) fn begin(
         deferred: Vec::new(),
         deferred_bytes: 0,
     });
-    if is_same_code || !at.state.has_store() {
+    if is_same_code || version1::migrates_block(at.state) {
         pause(at, steps);
     } else {
         // The migration reads the store.
@@ -60,7 +59,7 @@ pub(super) fn pause(at: &mut Applying<'_>, steps: &mut HostedSteps) {
     upgrade.is_paused = true;
     let mut removed = upgrade.migration.changes.removed.clone();
     removed.retain(|class| at.state.catalog.code.has(class));
-    if at.state.has_store() {
+    if !version1::migrates_block(at.state) {
         at.checkpoint();
     }
     // These are the first steps of the new worker. An abort drops them.
@@ -82,7 +81,7 @@ fn check_request(
         return Err(UpgradeError::InProgress);
     }
     let request = UpgradeRequest::from_arguments(arguments)
-        .filter(|it| state.view.version >= Version::V2 || version1::may_upgrade(catalog, it));
+        .filter(|it| !version1::refuses_upgrade(state, it));
     let UpgradeRequest { code, timeout, mut changes } =
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
@@ -142,7 +141,7 @@ pub(super) fn commit(
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code));
-    if at.state.has_store() {
+    if !version1::migrates_block(at.state) {
         // A replica that started from an earlier one would need the old Python and packages.
         at.checkpoint();
     }

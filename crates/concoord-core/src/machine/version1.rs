@@ -1,126 +1,69 @@
-//! The state in protocol version 1, as release 2.0 reads and writes it.
+//! What the state machine does differently in protocol version 1, to compute exactly what release
+//! 2.0 does. The rest of the machine is written for version 2, and calls these rules in any
+//! version. In later ones they have no effect.
 //!
-//! That state does not name the default class: each replica knows it from its options or its data
-//! folder. Objects of that class have an empty class name, and the default object has no name at
-//! all. Steps of the worker are calls of reserved methods.
+//! Version 1 has no store. So its directory has the names of all hosted objects, it has no quotas,
+//! and a checkpoint only makes the worker reload its objects. `old_state` has its format.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod old_state;
+
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
-use concoord_protocol::code::{Code, Migration, UpgradeId};
-use concoord_protocol::message::{HostedStep, MethodCall};
+use concoord_protocol::message::HostedStep;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 use concoord_protocol::version::Version;
-use concoord_protocol::view::View;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::applying::outcome_of;
-use super::catalog::Catalog;
-use super::directory::{Directory, EncodedObjects, ObjectId};
-use super::idempotency::IdempotencyKeys;
-use super::pending_upgrade::{PendingUpgrade, Unfinished};
-use super::quota_state::Quotas;
-use super::session::Sessions;
+pub(super) use self::old_state::OldState;
+use super::applying::{Applying, RESULT_LIMIT, outcome_of};
+use super::catalog::FoundClass;
+use super::directory::ObjectId;
+use super::hosted_steps::HostedSteps;
+use super::objects::Objects;
 use super::state::State;
-use super::tracked::Tracked;
-use super::waits::Waits;
-use super::watches::Watches;
 use crate::classes::Classes;
-use crate::format::entry::Times;
 
-/// [`State`] describes the fields.
-#[derive(Serialize, Deserialize)]
-pub(super) struct OldState {
-    view: View,
-    sessions: Sessions,
-    time_ms: u64,
-    clock_ms: u64,
-    step: u64,
-    calls: u64,
-    outcomes: u64,
-    answers: u64,
-    last_checkpoint: u64,
-    skipped: BTreeSet<u64>,
-    directory: OldDirectory,
-    waits: Waits,
-    watches: Watches,
-    session_secret: [u8; 32],
-    revocations: BTreeMap<String, u64>,
-    code: Arc<Code>,
-    upgrade: Option<OldUpgrade>,
-    idempotency_keys: IdempotencyKeys,
+impl State {
+    /// Whether the cluster has left version 1.
+    pub(crate) fn has_store(&self) -> bool {
+        self.view.version >= Version::V2
+    }
 }
 
-#[derive(Serialize, Deserialize)]
-struct OldDirectory {
-    ids: BTreeMap<ObjectName, ObjectId>,
-    names: BTreeMap<ObjectId, ObjectName>,
-    configured: Tracked<ObjectId, ()>,
-    last_id: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct OldUpgrade {
-    id: UpgradeId,
-    time_ms: u64,
-    clock_ms: u64,
-    code: Arc<Code>,
-    timeout: Duration,
-    call: CallId,
-    deferred: Vec<(Unfinished, Times, OldStep)>,
-    deferred_bytes: usize,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct OldStep {
-    /// Always 0.
-    number: u64,
-    call: CallId,
-    thread: u64,
-    object: ObjectName,
-    method: String,
-    arguments: Bytes,
-}
-
-/// Whether a request changes only the code of the hosted classes.
-pub(super) fn may_upgrade(catalog: &Catalog, request: &UpgradeRequest) -> bool {
-    catalog.has_worker()
-        && request.code.classes() == catalog.code.classes()
-        && request.changes == ClassChanges::default()
-        && request.code.fingerprint.package_rule().first_version() == Version::V1
+/// Fits the state of a new cluster to its version. It began as one that fits both.
+pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
+    limit_embedded(state, classes);
+    if state.has_store() {
+        drop_hosted_names(state);
+    }
 }
 
 /// Leaves no embedded class in the catalog but the default class, since the state can't name others.
 pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
-    let catalog = Arc::make_mut(&mut state.catalog);
-    let default = classes.embedded().filter(|it| it.class == catalog.default_class);
-    catalog.embedded = default.cloned().collect();
+    if !state.has_store() {
+        let catalog = Arc::make_mut(&mut state.catalog);
+        let default = classes.embedded().filter(|it| it.class == catalog.default_class);
+        catalog.embedded = default.cloned().collect();
+    }
 }
 
-/// Whether the directory must keep the name of an object that has no instance in this process.
-pub(super) fn needs_name(state: &State, id: ObjectId) -> bool {
-    let is_hosted = |name: &ObjectName| state.catalog.code.has(&name.class);
-    !state.has_store() && (id == ObjectId::FIRST || state.directory.name(id).is_none_or(is_hosted))
-}
-
-/// Whether a checkpoint has an effect. The hosted objects must not change during an upgrade.
-pub(super) fn has_checkpoints(state: &State) -> bool {
-    state.upgrade.is_none() && state.catalog.has_worker()
-}
-
-/// Returns a digest of the encoded objects of this process.
-pub(super) fn digest(objects: &EncodedObjects) -> u64 {
-    objects.iter().fold(0, |seed, (id, object)| xxh3_64_with_seed(object, seed ^ id.0))
+/// Follows a change of the view, which had the version `before`. Returns whether a checkpoint
+/// follows: only the first one, which converts the state when the version is raised.
+pub(super) fn view_changed(state: &mut State, before: Version) -> Option<bool> {
+    if before >= Version::V2 {
+        return None;
+    }
+    if state.has_store() {
+        drop_hosted_names(state);
+    }
+    Some(state.has_store())
 }
 
 /// Drops the names of the hosted objects, as far as nobody watches them. The worker has them.
-pub(super) fn drop_hosted_names(state: &mut State) {
+fn drop_hosted_names(state: &mut State) {
     let hosted = state.directory.iter().filter(|(_, name)| state.catalog.code.has(&name.class));
     for id in hosted.map(|(id, _)| id).collect::<Vec<_>>() {
         if state.watches.count(id) == 0 && state.waits.is_idle(id) {
@@ -129,148 +72,102 @@ pub(super) fn drop_hosted_names(state: &mut State) {
     }
 }
 
-/// Answers a request to create the default object: it exists, so the worker is not asked.
-pub(super) fn answer_creation(call: &Call) -> Outcome {
-    match Arguments::decode(&call.arguments) {
+/// Whether the directory, and not the worker, says which hosted objects exist.
+pub(super) fn has_hosted_names(state: &State) -> bool {
+    !state.has_store()
+}
+
+/// Whether the directory must keep the name of an object that has no instance in this process.
+pub(super) fn needs_name(state: &State, id: ObjectId) -> bool {
+    let is_hosted = |name: &ObjectName| state.catalog.code.has(&name.class);
+    !state.has_store() && (id == ObjectId::FIRST || state.directory.name(id).is_none_or(is_hosted))
+}
+
+/// Records the name of a hosted object that gets a call. The worker creates the object, but the log
+/// decides whether there is room for its name.
+pub(super) fn add_hosted_name(state: &mut State, class: &str, name: &str) -> Result<(), Refusal> {
+    if state.has_store() { Ok(()) } else { state.directory.find_or_add(class, name).map(drop) }
+}
+
+/// Answers a request to create the default object: it always exists, so the worker is not asked.
+pub(super) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) -> Option<Outcome> {
+    if state.has_store() || id != Some(ObjectId::FIRST) {
+        return None;
+    }
+    Some(match Arguments::decode(&call.arguments) {
         Ok(_) => outcome_of(Ok(Value::Bool(false))),
         Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
-    }
+    })
 }
 
-/// Returns a name as this version stores it, and shows it in exceptions.
-pub(super) fn old_name(ObjectName { class, name }: &ObjectName, default_class: &str) -> ObjectName {
-    let class = if class == default_class { String::new() } else { class.clone() };
-    ObjectName { class, name: name.clone() }
+/// Deletes an object of any class, except the default object. Returns whether it existed.
+pub(super) fn remove(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    class: FoundClass<'_>,
+    name: &str,
+) -> Option<Result<Value, Exception>> {
+    if at.state.has_store() {
+        return None;
+    }
+    let name = ObjectName { class: class.name().into(), name: name.into() };
+    let Some(id) = at.state.find(&name) else { return Some(Ok(Value::Bool(false))) };
+    if id == ObjectId::FIRST {
+        let words = "the object that the cluster was started with can't be removed";
+        return Some(Err(Exception::builtin("ValueError", words)));
+    }
+    objects.remove(at, id, &old_state::old_name(&name, &at.state.catalog.default_class));
+    if class.is_hosted() {
+        steps.send_internal(at, HostedStep::Remove(name));
+    }
+    Some(Ok(Value::Bool(true)))
 }
 
-fn new_name(ObjectName { class, name }: ObjectName, default_class: &str) -> ObjectName {
-    ObjectName { class: if class.is_empty() { default_class.into() } else { class }, name }
+/// Whether the operation came with a later version. Its name is then that of an unknown method.
+pub(super) fn lacks(state: &State, operation: Operation) -> bool {
+    operation == Operation::SetQuotas && !state.has_store()
 }
 
-impl OldState {
-    pub(super) fn of(state: &State) -> Self {
-        let default_class = &state.catalog.default_class;
-        let named = state.directory.iter().filter(|(id, _)| *id != ObjectId::FIRST);
-        let names: BTreeMap<_, _> =
-            named.map(|(id, it)| (id, old_name(it, default_class))).collect();
-        let directory = OldDirectory {
-            ids: names.iter().map(|(id, name)| (name.clone(), *id)).collect(),
-            names,
-            configured: state.directory.configured.clone(),
-            last_id: state.directory.last_id,
-        };
-        let upgrade = state.upgrade.as_ref().map(|upgrade| {
-            let Migration { id, time_ms, clock_ms, ref code, timeout, .. } = upgrade.migration;
-            let PendingUpgrade { call, ref deferred, deferred_bytes, .. } = *upgrade;
-            let deferred = deferred.iter().map(|(unfinished, times, step)| {
-                (*unfinished, *times, OldStep::of(step, default_class))
-            });
-            let (code, deferred) = (Arc::clone(code), deferred.collect());
-            OldUpgrade { id, time_ms, clock_ms, code, timeout, call, deferred, deferred_bytes }
-        });
-        Self {
-            view: state.view.clone(),
-            sessions: state.sessions.clone(),
-            time_ms: state.time_ms,
-            clock_ms: state.clock_ms,
-            step: state.step,
-            calls: state.calls,
-            outcomes: state.outcomes,
-            answers: state.answers,
-            last_checkpoint: state.last_checkpoint,
-            skipped: state.skipped.clone(),
-            waits: state.waits.clone(),
-            watches: state.watches.clone(),
-            session_secret: state.session_secret,
-            revocations: state.revocations.clone(),
-            idempotency_keys: state.idempotency_keys.clone(),
-            directory,
-            code: Arc::clone(&state.catalog.code),
-            upgrade,
-        }
-    }
-
-    /// Converts the state. It shows its default class only if that is a hosted one. Otherwise that is
-    /// `known_class`.
-    pub(super) fn into_state(self, objects: &EncodedObjects, known_class: &str) -> State {
-        let is_hosted = objects.first().is_none_or(|(id, _)| *id != ObjectId::FIRST);
-        let hosted = self.code.interfaces.first().filter(|_| is_hosted);
-        let default_class = &hosted.map_or(known_class, |interface| &interface.class).to_owned();
-        let OldDirectory { names, configured, last_id, .. } = self.directory;
-        let mut directory = Directory::default();
-        for (id, name) in [(ObjectId::FIRST, ObjectName::default())].into_iter().chain(names) {
-            directory.insert(id, new_name(name, default_class));
-        }
-        directory.configured = configured;
-        directory.last_id = last_id;
-        let upgrade =
-            self.upgrade.map(|upgrade| {
-                let OldUpgrade {
-                    id,
-                    time_ms,
-                    clock_ms,
-                    code,
-                    timeout,
-                    call,
-                    deferred,
-                    deferred_bytes,
-                } = upgrade;
-                let changes = ClassChanges::default();
-                let migration = Migration { id, time_ms, clock_ms, code, timeout, changes };
-                let deferred = deferred.into_iter().map(|(unfinished, times, step)| {
-                    (unfinished, times, step.into_step(default_class))
-                });
-                let deferred = deferred.collect();
-                PendingUpgrade { migration, call, is_paused: true, deferred, deferred_bytes }
-            });
-        let catalog =
-            Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
-        State {
-            view: self.view,
-            sessions: self.sessions,
-            time_ms: self.time_ms,
-            clock_ms: self.clock_ms,
-            step: self.step,
-            calls: self.calls,
-            outcomes: self.outcomes,
-            answers: self.answers,
-            last_checkpoint: self.last_checkpoint,
-            skipped: self.skipped,
-            waits: self.waits,
-            watches: self.watches,
-            session_secret: self.session_secret,
-            revocations: self.revocations,
-            idempotency_keys: self.idempotency_keys,
-            quotas: Quotas::default(),
-            directory,
-            catalog: Arc::new(catalog),
-            upgrade,
-        }
-    }
+/// Whether an object can be watched although it sends no changes.
+pub(super) fn watches_anything(state: &State) -> bool {
+    !state.has_store()
 }
 
-impl OldStep {
-    fn of(step: &HostedStep, default_class: &str) -> Self {
-        let object = step.object().map(|it| old_name(it, default_class)).unwrap_or_default();
-        let (thread, arguments) =
-            step.call().map(|call| (call.thread, call.arguments.clone())).unwrap_or_default();
-        let (call, method) = step.label();
-        Self { number: 0, call, thread, object, method: method.into(), arguments }
-    }
+/// Returns the limit for results of calls in the log. Their error has the exact size.
+pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
+    if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
+}
 
-    fn into_step(self, default_class: &str) -> HostedStep {
-        let Self { call: id, thread, object, method, arguments, .. } = self;
-        let object = new_name(object, default_class);
-        let internal = [
-            HostedStep::Remove(object.clone()),
-            HostedStep::EndSession(id.session),
-            HostedStep::Cancel(id),
-            HostedStep::Wake,
-        ];
-        internal.into_iter().find(|step| step.label().1 == method).unwrap_or_else(|| {
-            let is_create = Operation::of(&method) == Some(Operation::Create);
-            let call = MethodCall { id, thread, object, method, arguments };
-            if is_create { HostedStep::Create(call) } else { HostedStep::Call(call) }
-        })
-    }
+/// Whether the steps continue without a gap after a replica was forced to continue alone.
+pub(super) fn reuses_lost_steps(state: &State) -> bool {
+    !state.has_store()
+}
+
+/// Whether a checkpoint has no effect. It concerns only hosted objects, and these must not change
+/// during an upgrade.
+pub(super) fn ignores_checkpoint(state: &State) -> bool {
+    !state.has_store() && (state.upgrade.is_some() || !state.catalog.has_worker())
+}
+
+/// Whether an upgrade is invalid since it changes more than the code of the hosted classes.
+pub(super) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
+    let changes_only_code = state.catalog.has_worker()
+        && request.code.classes() == state.catalog.code.classes()
+        && request.changes == ClassChanges::default()
+        && request.code.fingerprint.package_rule().first_version() == Version::V1;
+    !state.has_store() && !changes_only_code
+}
+
+/// Whether an upgrade migrates all objects as one block from the worker. It then pauses them at
+/// once, and needs no checkpoints.
+pub(super) fn migrates_block(state: &State) -> bool {
+    !state.has_store()
+}
+
+/// Returns a digest of the objects of this process, which takes long. It is 0 with a store, which
+/// has its own digests.
+pub(super) fn digest(state: &State, objects: &Objects) -> u64 {
+    let encoded = if state.has_store() { Vec::new() } else { objects.encode() };
+    encoded.iter().fold(0, |seed, (id, object)| xxh3_64_with_seed(object, seed ^ id.0))
 }

@@ -21,6 +21,7 @@
 mod contacts;
 mod founding;
 mod joining;
+mod version1;
 mod welcome;
 
 use std::sync::Arc;

@@ -59,7 +59,7 @@ use crate::format::durable::{Content, Persist, Record, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::StepResult;
-use crate::raft::{Audience, SnapshotPosition};
+use crate::raft::Audience;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, Config, SavedChanges};
 
@@ -171,9 +171,7 @@ impl Snapshots {
 
     /// This replica continues from that snapshot.
     pub(crate) fn installed(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
-        let position = SnapshotPosition::of(snapshot, parts.view());
-        let block = (!parts.machine.state().has_store()).then(|| (position, snapshot.clone()));
-        self.set_fallback(block, parts);
+        self.install_fallback(snapshot, parts);
         self.discard();
         self.checkpoints.restart(snapshot, parts.config.member.durable);
         if let Content::Tables(view) = &snapshot.content {
@@ -216,11 +214,10 @@ impl Snapshots {
 
     /// Keeps the log after the snapshot that a peer would get.
     fn keep_log(&self, parts: &mut Capturing<'_>) {
-        if parts.machine.state().has_store() {
-            parts.consensus.keep_after(self.checkpoints.indexes().next());
-        } else {
-            self.keep_fallback_log(parts);
+        if version1::has_blocks(parts.machine) {
+            return self.keep_fallback_log(parts);
         }
+        parts.consensus.keep_after(self.checkpoints.indexes().next());
     }
 }
 
@@ -233,16 +230,15 @@ impl Snapshots {
 
     /// Returns a checkpoint to propose, if one is needed.
     pub(crate) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
-        if facts.machine.state().has_store() {
-            self.checkpoints.propose(facts)
-        } else {
-            self.propose_reload(facts.machine, facts.now())
+        if version1::has_blocks(facts.machine) {
+            return self.propose_reload(facts.machine, facts.now());
         }
+        self.checkpoints.propose(facts)
     }
 
     /// Begins the checkpoint after the entry with that index and term.
     pub(crate) fn checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
-        if !parts.machine.state().has_store() {
+        if version1::has_blocks(parts.machine) {
             return self.reload(at, parts);
         }
         self.checkpoints.begin(at, parts);
@@ -432,7 +428,7 @@ impl Snapshots {
             parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
         let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
-        if !parts.machine.state().has_store() {
+        if version1::has_blocks(parts.machine) {
             return self.turn_blocks(has_peer_asked, is_valid, parts);
         }
         self.checkpoints.turn(parts);

@@ -43,9 +43,28 @@ const COMPONENTS: [&str; 6] = [
     "replica::upgrades",
 ];
 
+/// The files that name a cluster version outside of the modules `version1`, by crate. Each one only
+/// selects an implementation or a format.
+const SELECTING_BY_VERSION: [(&str, &[&str]); 2] = [
+    ("concoord-core", &["builtin.rs", "machine/encoding.rs", "replica/upgrades.rs"]),
+    (
+        "concoord-server",
+        &[
+            "hosting/worker_switch/attempt.rs",
+            "hosting/worker_switch.rs",
+            "net/snapshot_bytes.rs",
+            "storage/backup_file.rs",
+        ],
+    ),
+];
+
 /// Returns the path of each source file below `src`, and its code without comments and tests.
 fn sources() -> Vec<(PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    sources_of("concoord-core")
+}
+
+fn sources_of(package: &str) -> Vec<(PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(package).join("src");
     let mut folders = vec![root.clone()];
     let mut sources = Vec::new();
     while let Some(folder) = folders.pop() {
@@ -64,7 +83,7 @@ fn sources() -> Vec<(PathBuf, String)> {
     }
     let is_test = |path: &Path| path.iter().any(|part| part == "tests");
     sources.retain(|(path, _)| !is_test(path) && path != Path::new("lib.rs"));
-    assert!(sources.len() > 50);
+    assert!(sources.len() > 30);
     sources
 }
 
@@ -156,6 +175,20 @@ fn components_change_the_machine_only_to_number_requests_and_to_take_changes() {
         for name in &changing {
             assert!(!code.contains(&format!("machine.{name}(")), "{}: {name}", path.display());
         }
+    }
+}
+
+#[test]
+fn rules_of_version_1_are_in_their_own_modules() {
+    for (package, selecting) in SELECTING_BY_VERSION {
+        let mut sources = sources_of(package);
+        sources.retain(|(path, code)| {
+            let is_version1 = path.with_extension("").iter().any(|part| part == "version1");
+            !is_version1 && ["Version::V", "has_store()"].iter().any(|text| code.contains(text))
+        });
+        let mut found: Vec<_> = sources.iter().map(|(path, _)| path.as_path()).collect();
+        found.sort();
+        assert_eq!(found, selecting.iter().map(Path::new).collect::<Vec<_>>(), "{package}");
     }
 }
 

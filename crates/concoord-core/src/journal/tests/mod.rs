@@ -7,6 +7,7 @@ mod stored;
 use bytes::BytesMut;
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::message::{FromWorker, HostedStep, SnapshotId, read_message, take_frame};
+use concoord_protocol::version::Version;
 use concoord_test::fake_worker;
 
 use super::request_list::calls_of;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use concoord_protocol::code::Code;
 use concoord_protocol::message::{PeerHello, Welcome};
-use concoord_protocol::version::Version;
 
 use crate::raft::Envelope;
 use crate::replica::base::{Facts, Phase};
@@ -54,13 +53,11 @@ impl JoiningCode {
         }
     }
 
-    /// Whether this joining replica must ignore a message, and wait for a later snapshot. One of
-    /// version 1 does not name the default class, and a leader may still have one after the version
-    /// was raised.
+    /// Whether this joining replica must ignore a message, and wait for a later snapshot.
     pub(crate) fn would_misread(&self, message: &Envelope, facts: Facts<'_>) -> bool {
         self.has_other_default_class
             && needs_state(facts)
-            && message.snapshot_version() == Some(Version::V1)
+            && super::version1::lacks_default_class(message)
     }
 
     pub(super) const fn code_loaded(&mut self) {

@@ -15,7 +15,6 @@
 //! it ([`follows_greeting`]).
 
 use concoord_protocol::message::{PeerHello, Purpose, Welcome};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
 use tracing::Level;
 
@@ -192,8 +191,8 @@ fn check_member(
 fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> {
     let class = facts.machine.default_class();
     let must_match = match (facts.joined_view(), hello.view_id) {
-        // From version 2 on, a new member gets the default class with the state.
-        (Some(view), None) => view.version < Version::V2 || view.is_provisional(),
+        // A new member gets the default class with the state.
+        (Some(view), None) => super::version1::needs_default_class(view) || view.is_provisional(),
         (None, None) => !facts.config.founders.is_empty(),
         // Without `-b`, a replica follows only the greeting of a cluster of its class.
         (None, Some(_)) => facts.phase != Phase::Joining,

@@ -91,7 +91,7 @@ impl UsageMeter {
         facts: Facts<'_>,
     ) -> Option<Command> {
         let state = facts.machine.state();
-        if !state.has_store() {
+        if super::version1::has_blocks(facts.machine) {
             return None;
         }
         // A new cluster has no checkpoint yet.

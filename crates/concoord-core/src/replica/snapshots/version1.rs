@@ -19,7 +19,7 @@ use tracing::Level;
 use self::sets::Sets;
 use super::Snapshots;
 use crate::format::durable::{Content, Snapshot};
-use crate::machine::{CapturedState, StepResult};
+use crate::machine::{CapturedState, Machine, StepResult};
 use crate::raft::{Consensus, SnapshotPosition};
 use crate::replica::base::Capturing;
 use crate::replica::events::{Action, WorkerAction};
@@ -48,6 +48,11 @@ struct Capture {
     has_new_code: bool,
 }
 
+/// Whether snapshots are blocks: the cluster has no store, and so no usage to measure.
+pub(super) fn has_blocks(machine: &Machine) -> bool {
+    !machine.state().has_store()
+}
+
 impl Blocks {
     /// Adds the result of the step with that number to a capture after it.
     pub(super) fn record(&mut self, number: u64, result: &StepResult) {
@@ -58,6 +63,13 @@ impl Blocks {
 }
 
 impl Snapshots {
+    /// This replica continues from that snapshot. If that is a block, peers can get it, too.
+    pub(super) fn install_fallback(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
+        let position = SnapshotPosition::of(snapshot, parts.view());
+        let block = has_blocks(parts.machine).then(|| (position, snapshot.clone()));
+        self.set_fallback(block, parts);
+    }
+
     /// Discards the capture that is under way: its state is no longer that of this replica.
     pub(super) fn discard(&mut self) {
         if let Some(capture) = self.blocks.capture.take() {

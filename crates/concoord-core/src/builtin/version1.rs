@@ -1,0 +1,8 @@
+//! What the built-in objects do differently in protocol version 1.
+
+use concoord_protocol::version::Version;
+
+/// Whether two spellings of a value are different keys, and unequal for `compare_and_set`.
+pub(super) fn distinguishes_spellings(version: Version) -> bool {
+    version < Version::V2
+}
