@@ -9,31 +9,33 @@ use std::io::{self, Write};
 
 const DECLARATIONS: &str = "../concoord-protocol/src/builtin/built_in.pyi";
 
-const NOTICE: &str =
-    "# `build.rs` writes this file from `built_in.pyi`. Do not edit it.\n# fmt: off\n";
+const NOTICE: &str = "# `build.rs` writes this file from `built_in.pyi`. Do not edit it.\n# fmt: off\n# ruff: noqa\n";
 
 const PROXY: &str = r#""""The proxies of the built-in objects. `concoord.object` has the types of their methods."""
 
 from concoord import Proxy
 from concoord import object as objects
 from concoord._client.lock_proxy import Holder
+from concoord.object import _K, _T, _V
 "#;
 
-const AIO: &str = r#""""The proxies for asyncio. `concoord.object` has the types of their methods."""
-# mypy: disable-error-code="misc, override"
-# Only differences from `concoord.object` are listed.
+const AIO: &str = r#""""The proxies for asyncio."""
 
-from collections.abc import AsyncIterator
-from typing import Any
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Generic, overload
 
-from concoord import object as objects
+from typing_extensions import Never
+
 from concoord._client.aio import Holder, Proxy, Watch
+from concoord._client.aio_classes import proxy_for
+from concoord.object import _D, _K, _T, _V
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
-
-def proxy_for(cls: type) -> Any:
-    """Create the asyncio proxy class of a class."""
 "#;
+
+/// Methods that a proxy for asyncio lacks, since Python can't await them, or has from its base.
+const NOT_AWAITED: [&str; 7] =
+    ["__init__", "__repr__", "__str__", "__len__", "__contains__", "__enter__", "__exit__"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={DECLARATIONS}");
@@ -48,29 +50,40 @@ fn main() -> io::Result<()> {
             held.push(name);
         }
         if !name.starts_with('_') {
+            let variables = base.find('[').map_or("", |start| &base[start..]);
             let base = if is_held { "Holder" } else { "Proxy" };
-            let header = format!("\nclass {name}({base}, objects.{name}):");
-            proxy += &format!("{header} ...\n");
-            let differences = asyncio_differences(body);
-            let body = if differences.is_empty() { " ..." } else { &differences };
-            aio += &format!("{header}{body}\n");
+            proxy += &format!("\nclass {name}({base}, objects.{name}{variables}): ...\n");
         }
+        let bases = match base {
+            _ if name == "_Held" => "Holder".to_owned(),
+            "" => "Proxy".to_owned(),
+            _ if base.starts_with("Generic[") => format!("Proxy, {base}"),
+            _ => base.to_owned(),
+        };
+        aio += &format!("\nclass {name}({bases}):{}\n", asyncio_body(body).trim_end());
     }
     write("python/concoord/proxy/__init__.pyi", &proxy)?;
     write("python/concoord/aio/__init__.pyi", &aio)
 }
 
-/// Returns the methods that only a proxy for asyncio has: properties are awaited calls there, and
+/// Returns the body of a class for asyncio: methods and properties are awaited calls there, and
 /// `async for` replaces `for`.
-fn asyncio_differences(body: &str) -> String {
-    let signatures = |start| {
-        let rests = body.split(start).skip(1);
-        rests.map(|rest| rest.split_once(':').expect("a method has a body").0)
-    };
-    let properties = signatures("@property\n    def ").map(|it| format!("async def {it}"));
-    let iterators =
-        signatures("def __iter__(self) -> ").map(|it| format!("def __aiter__(self) -> Async{it}"));
-    properties.chain(iterators).map(|signature| format!("\n    {signature}: ...")).collect()
+fn asyncio_body(body: &str) -> String {
+    let mut is_kept = true;
+    let lines = body.split_inclusive('\n').filter_map(|line| {
+        if let Some(rest) = line.strip_prefix("    def __iter__(self) -> ") {
+            is_kept = true;
+            Some(format!("    def __aiter__(self) -> Async{rest}"))
+        } else if let Some(rest) = line.strip_prefix("    def ") {
+            is_kept = !NOT_AWAITED.contains(&rest.split('(').next().unwrap_or_default());
+            is_kept.then(|| format!("    async def {rest}"))
+        } else if line.starts_with("    @") || line.starts_with("    #") {
+            (line.trim() == "@overload").then(|| line.to_owned())
+        } else {
+            is_kept.then(|| line.to_owned())
+        }
+    });
+    lines.collect()
 }
 
 fn write(path: &str, stubs: &str) -> io::Result<()> {

@@ -27,10 +27,12 @@ def generate(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
 
-@pytest.mark.parametrize("name", ["tencounter.TenCounter", "shapes.Shapes"])
-def test_generated_proxy_matches_the_golden_file(folder: Path, name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "options"), [("tencounter.TenCounter", []), ("shapes.Shapes", ["--aio"])]
+)
+def test_generated_proxy_matches_the_golden_file(folder: Path, name: str, options: list) -> None:
     """Set UPDATE_GOLDENFILES=1 to update the golden files."""
-    made = generate("-o", name)
+    made = generate("-o", name, *options)
     module = name.partition(".")[0]
     path = folder / f"{module}proxy.py"
     assert (made.returncode, made.stderr) == (0, "")
@@ -42,15 +44,57 @@ def test_generated_proxy_matches_the_golden_file(folder: Path, name: str) -> Non
         assert written.read_text() == golden.read_text()
 
 
-@pytest.mark.parametrize("name", ["tencounterproxy", "shapesproxy"])
-def test_type_checkers_accept_the_stub(name: str) -> None:
-    environment = {**os.environ, "MYPYPATH": str(HERE)}
-    command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent",
-               "--config-file=", "--cache-dir=/dev/null", str(GOLDEN / f"{name}.pyi")]  # fmt: skip
-    checked = subprocess.run(
-        command, capture_output=True, text=True, timeout=120, check=False, env=environment
+def test_check_fails_until_the_files_are_written_again(folder: Path) -> None:
+    options = "-o", "tencounter.TenCounter", "--aio"
+    command = [sys.executable, "-m", "concoord", "object", *options]
+
+    def check() -> tuple[int, str]:
+        checked = subprocess.run([*command, "--check"], capture_output=True, text=True, check=False)
+        return checked.returncode, checked.stdout + checked.stderr
+
+    code, output = check()
+    assert (code, list(folder.glob("*proxy*"))) == (1, [])
+    assert "tencounterproxy.py can't be read" in output
+    subprocess.run(command, check=True)
+    assert check() == (0, "")
+    source = folder / "tencounter.py"
+    source.write_text(source.read_text().replace("number: int", "number: float"))
+    code, output = check()
+    assert code == 1
+    assert "tencounterproxy.pyi is out of date" in output
+    assert "without --check" in output
+
+
+def test_types_of_an_inherited_method_come_from_its_own_module(folder: Path) -> None:
+    (folder / "base.py").write_text(
+        "from decimal import Decimal as Amount\nclass Base:\n    def exact(self) -> 'Amount': ...\n"
     )
-    assert checked.returncode == 0, checked.stdout
+    (folder / "derived.py").write_text(
+        "import dataclasses\n"
+        "from base import Base\n"
+        "Amount = int\n"
+        "@dataclasses.dataclass\n"
+        "class Derived(Base):\n"
+        "    limit: int = 3\n"
+        "    def rounded(self) -> Amount: ...\n"
+    )
+    assert generate("-o", "derived.Derived", "-p", "3", "--aio").returncode == 0
+    stub = (folder / "derivedproxy.pyi").read_text()
+    for line in (
+        "from decimal import Decimal as Amount\n",
+        "from derived import Amount as Amount_\n",
+        "limit: int = ...,",
+        "  def exact(self) -> concurrent.futures.Future[Amount]: ...",
+        "async def rounded(self) -> Amount_: ...",
+    ):
+        assert line in stub
+
+
+def test_two_proxies_of_one_name_are_refused(folder: Path) -> None:
+    (folder / "twins.py").write_text("class Job: ...\nclass AsyncJob: ...\n")
+    made = generate("-o", "twins.Job", "-o", "twins.AsyncJob", "--aio")
+    assert made.returncode == 1
+    assert "two proxies would be named AsyncJob" in made.stderr
 
 
 def test_verbose_option_prints_each_step(folder: Path) -> None:

@@ -113,6 +113,13 @@ def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
             assert concoord("call", "add", '["home"]') == f"{total}\n"
 
 
+def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
+    (command,) = blocks("docs/guide/types.md", "console")
+    subprocess.run([*CONCOORD, *command.split()[2:]], check=True)
+    examples = blocks("docs/guide/types.md", "python")
+    assert run(examples, "bank.Account", folder / "example.py") == "4\n"
+
+
 def test_tests_of_the_guide_pass(folder: Path) -> None:
     (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)

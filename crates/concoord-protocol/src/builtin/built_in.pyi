@@ -5,29 +5,24 @@ For type checkers, proxies inherit from these classes: a `concoord.proxy.Counter
 """
 # ruff: noqa: PYI029 - replicas read `__str__` and `__repr__` here
 
-from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
+from collections.abc import Callable, Iterator
+from typing import Any, Generic, Literal, overload
 
-from concoord import aio
+from typing_extensions import Never, TypeVar
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
+# The types of items, keys and values, as in `Queue[Job]` and `Map[str, int]`. Only type checkers
+# know them: for replicas, such a parameter is an `object`, and such a result is `Any`.
+_T = TypeVar("_T", default=Any)
+_K = TypeVar("_K", default=Any)
+_V = TypeVar("_V", default=Any)
+_D = TypeVar("_D")
 _M = TypeVar("_M")
 
-class _Call(Generic[_P, _R]):
-    """A method. If the object is a proxy of `concoord.aio`, its calls must be awaited."""
-
-    @overload
-    def __get__(self, of: aio.Proxy, cls: type) -> Callable[_P, Coroutine[Any, Any, _R]]: ...
-    @overload
-    def __get__(self, of: object, cls: type) -> Callable[_P, _R]: ...
-
-def _call(method: Callable[Concatenate[Any, _P], _R]) -> _Call[_P, _R]: ...
-
-# Replicas run a `_read` method without the log, since it does not change the object. The client
-# runs a `_local` method.
-_read = _call
-_local = _call
+# Replicas run a `_call` method through the log, and a `_read` method without it, since that does
+# not change the object. The client runs a `_local` method.
+def _call(method: _M) -> _M: ...
+def _read(method: _M) -> _M: ...
+def _local(method: _M) -> _M: ...
 
 # The roles of methods, each on one line above `_call`. Clients and the gateway derive from them
 # what a caller holds, and how to undo a cancelled call. `role.rs` in the crate `concoord-protocol`
@@ -51,6 +46,8 @@ def _adds(method: _M) -> _M: ...
 def _adds_if_new(method: _M) -> _M: ...
 
 class _Described:
+    """An object that describes its state."""
+
     def __repr__(self) -> str:
         """Return the state as a str."""
     def __str__(self) -> str:
@@ -128,7 +125,7 @@ class Counter:
 class AtomicLong(Counter):
     """A `Counter` under another name."""
 
-class AtomicReference:
+class AtomicReference(Generic[_T]):
     """A value of any type. It starts as None."""
 
     def __init__(self, value: object = None) -> None: ...
@@ -137,40 +134,40 @@ class AtomicReference:
     def __concoordinit__(self, value: object = None) -> None:
         """Reset the object to `value`."""
     @_read
-    def get(self) -> Any:
+    def get(self) -> _T:
         """Return the value."""
     @_adds
     @_call
-    def set(self, value: object) -> None:
+    def set(self, value: _T) -> None:
         """Set the value."""
     @_adds
     @_call
-    def get_and_set(self, value: object) -> Any:
+    def get_and_set(self, value: _T) -> _T:
         """Set the value and return the previous one."""
     @_adds
     @_call
-    def compare_and_set(self, expected: object, new: object) -> bool:
+    def compare_and_set(self, expected: _T, new: _T) -> bool:
         """Set the value to `new` if it equals `expected`. Return whether it did.
 
         The types must match, too: 1 equals neither 1.0 nor True.
         """
 
-class _Queue:
+class _Queue(Generic[_T]):
     """The methods that most queues have."""
 
     @_takes(put_back="__concoordputback__")
     @_call
-    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+    def get(self, block: bool = True, timeout: float | None = None) -> _T:
         """Remove the next item and return it. If no item is available, wait for one.
 
         Raise queue.Empty if there is none after `timeout` seconds, or at once if `block` is False.
         """
     @_takes(put_back="__concoordputback__")
     @_call
-    def get_nowait(self) -> Any:
+    def get_nowait(self) -> _T:
         """Remove the next item and return it. Raise queue.Empty if none is available."""
     @_call
-    def __concoordputback__(self, item: object) -> None:
+    def __concoordputback__(self, item: _T) -> None:
         """Put back an item that `get` has returned, even if the queue is full."""
     @_call
     def task_done(self) -> None:
@@ -190,7 +187,7 @@ class _Queue:
     def __len__(self) -> int:
         """Return the number of items."""
 
-class Queue(_Queue):
+class Queue(_Queue[_T]):
     """A queue: first in, first out."""
 
     def __init__(self, maxsize: int = 0) -> None: ...
@@ -200,7 +197,7 @@ class Queue(_Queue):
         """Empty the queue and set its size. Waiting calls keep waiting."""
     @_adds
     @_call
-    def put(self, item: object, block: bool = True, timeout: float | None = None) -> None:
+    def put(self, item: _T, block: bool = True, timeout: float | None = None) -> None:
         """Add an item. If the queue is full, wait for space.
 
         Raise queue.Full if there is no space after `timeout` seconds, or at once if `block` is
@@ -208,13 +205,13 @@ class Queue(_Queue):
         """
     @_adds
     @_call
-    def put_nowait(self, item: object) -> None:
+    def put_nowait(self, item: _T) -> None:
         """Add an item. Raise queue.Full if there is no space."""
 
-class PriorityQueue(Queue):
+class PriorityQueue(Queue[_T]):
     """A queue that returns the smallest item first, and equal items in the order of `put`."""
 
-class DelayQueue(_Queue):
+class DelayQueue(_Queue[_T]):
     """A queue whose items become available after a delay."""
 
     @_call
@@ -222,14 +219,14 @@ class DelayQueue(_Queue):
         """Empty the queue. Waiting calls keep waiting."""
     @_adds
     @_call
-    def put(self, item: object, delay: float = 0.0) -> None:
+    def put(self, item: _T, delay: float = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
     @_adds
     @_call
-    def put_nowait(self, item: object, delay: float = 0.0) -> None:
+    def put_nowait(self, item: _T, delay: float = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
 
-class LockingQueue:
+class LockingQueue(Generic[_T]):
     """A queue whose items are leased until they are consumed."""
 
     @_call
@@ -237,17 +234,17 @@ class LockingQueue:
         """Empty the queue. Leases expire. Waiting calls keep waiting."""
     @_adds
     @_call
-    def put(self, item: object) -> None:
+    def put(self, item: _T) -> None:
         """Add an item."""
     @_adds
     @_call
-    def put_all(self, items: list[Any] | tuple[Any, ...]) -> None:
+    def put_all(self, items: list[_T] | tuple[_T, ...]) -> None:
         """Add the items of a list or tuple, in their order."""
     @_leases(release="release")
     @_call
     def get(
         self, block: bool = True, timeout: float | None = None, lease: float | None = None
-    ) -> tuple[int, Any]:
+    ) -> tuple[int, _T]:
         """Lease the next item. Return the fencing token of the lease and the item.
 
         If there is no item, wait for one. Raise queue.Empty if there is none after `timeout`
@@ -284,74 +281,102 @@ class LockingQueue:
     def __len__(self) -> int:
         """Return the number of items, including leased ones."""
 
-class Map:
+class Map(Generic[_K, _V]):
     """A dict. 1, 1.0 and True are the same key."""
 
+    # Replicas read the first of several overloads. Type checkers choose it only if the type of the
+    # values is `Any`, so that the result is then `Any` and not `Any | None`.
     def __init__(self, items: dict[Any, Any] | None = None) -> None: ...
     @_adds
     @_call
-    def __concoordinit__(self, items: dict[Any, Any] | None = None) -> None:
+    def __concoordinit__(self, items: dict[_K, _V] | None = None) -> None:
         """Replace all items by those of `items`."""
+    @overload
     @_needs_session_if("ephemeral")
     @_adds
     @_call
     def put(
-        self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
+        self: Map[Any, Never], key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
     ) -> Any:
         """Set the value of a key. Return the previous value, or None.
 
         The cluster removes the key after `ttl` seconds, if that is given. It removes an ephemeral
         key when the caller's session ends. The next `put` replaces both settings.
         """
+    @overload
+    def put(
+        self, key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+    ) -> _V | None: ...
+    @overload
     @_needs_session_if("ephemeral")
     @_adds
     @_call
     def put_if_absent(
-        self, key: object, value: object, ephemeral: bool = False, ttl: float | None = None
+        self: Map[Any, Never], key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
     ) -> Any:
         """Set the value of a key if it is absent, and return None. Otherwise return its value."""
+    @overload
+    def put_if_absent(
+        self, key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+    ) -> _V | None: ...
     @_adds
     @_call
-    def replace(self, key: object, value: object) -> bool:
+    def replace(self, key: _K, value: _V) -> bool:
         """Set the value of a key if it is present. Return whether it was."""
     @_adds
     @_call
-    def compare_and_set(self, key: object, expected: object, new: object) -> bool:
+    def compare_and_set(self, key: _K, expected: _V, new: _V) -> bool:
         """Set the value of a key to `new` if it equals `expected`. Return whether it did.
 
         The types must match, too: 1 equals neither 1.0 nor True.
         """
+    @overload
     @_call
-    def remove(self, key: object) -> Any:
+    def remove(self: Map[Any, Never], key: _K) -> Any:
         """Remove a key. Return its value, or None if it is absent."""
+    @overload
+    def remove(self, key: _K) -> _V | None: ...
+    @overload
     @_call
-    def pop(self, key: object, default: object = ...) -> Any:
+    def pop(self: Map[Any, Never], key: _K, default: object = ...) -> Any:
         """Remove a key and return its value, or `default` if it is absent.
 
         Without `default`, raise KeyError if the key is absent.
         """
+    @overload
+    def pop(self, key: _K) -> _V: ...
+    @overload
+    def pop(self, key: _K, default: _D) -> _V | _D: ...
+    @overload
     @_adds
     @_call
-    def setdefault(self, key: object, default: object = None) -> Any:
+    def setdefault(self: Map[Any, Never], key: _K, default: object = None) -> Any:
         """Return the value of a key. Set it to `default` first if the key is absent."""
+    @overload
+    def setdefault(self, key: _K, default: _V) -> _V: ...
     @_adds
     @_call
-    def update(self, items: dict[Any, Any]) -> None:
+    def update(self, items: dict[_K, _V]) -> None:
         """Set the values of all keys of a dict."""
     @_call
     def clear(self) -> None:
         """Remove all keys."""
+    @overload
     @_read
-    def get(self, key: object, default: object = None) -> Any:
+    def get(self: Map[Any, Never], key: _K, default: object = None) -> Any:
         """Return the value of a key, or `default` if it is absent."""
+    @overload
+    def get(self, key: _K) -> _V | None: ...
+    @overload
+    def get(self, key: _K, default: _D) -> _V | _D: ...
     @_read
-    def keys(self) -> list[Any]:
+    def keys(self) -> list[_K]:
         """Return the keys."""
     @_read
-    def values(self) -> list[Any]:
+    def values(self) -> list[_V]:
         """Return the values."""
     @_read
-    def items(self) -> list[tuple[Any, Any]]:
+    def items(self) -> list[tuple[_K, _V]]:
         """Return the keys and values as pairs."""
     @_read
     def page(self, after: int = 0, of: str = "items") -> tuple[int | None, list[Any]]:
@@ -361,14 +386,14 @@ class Map:
         pages.
         """
     @_read
-    def contains(self, key: object) -> bool:
+    def contains(self, key: _K) -> bool:
         """Return whether a key is present."""
     @_read
     def size(self) -> int:
         """Return the number of keys."""
-    def __getitem__(self, key: object) -> Any:
+    def __getitem__(self, key: _K) -> _V:
         """Return the value of a key. Raise KeyError if it is absent."""
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[_K]:
         """Iterate over the keys, page by page."""
     def __len__(self) -> int:
         """Return the number of keys."""
@@ -377,7 +402,7 @@ class Map:
     def __str__(self) -> str:
         """Return the items, as the str of a dict."""
 
-class Log:
+class Log(Generic[_T]):
     """A list of entries, numbered from 0."""
 
     @_call
@@ -385,14 +410,14 @@ class Log:
         """Remove all entries. The next one has the number 0."""
     @_adds
     @_call
-    def write(self, entry: object) -> int:
+    def write(self, entry: _T) -> int:
         """Replace all entries by `entry`. Return its number."""
     @_adds
     @_call
-    def append(self, entry: object) -> int:
+    def append(self, entry: _T) -> int:
         """Append an entry. Return its number."""
     @_read
-    def read(self, start: int = 0, limit: int | None = None) -> list[Any]:
+    def read(self, start: int = 0, limit: int | None = None) -> list[_T]:
         """Return the entries from the number `start` on, at most `limit` of them.
 
         Entries that `trim` has removed are skipped.
@@ -411,7 +436,7 @@ class Log:
     def __str__(self) -> str:
         """Return the entries, as the str of a list."""
 
-class Membership:
+class Membership(Generic[_T]):
     """A list of members. A member stays until it is removed, or until its session ends."""
 
     @_call
@@ -419,27 +444,27 @@ class Membership:
         """Remove all members."""
     @_adds
     @_call
-    def add(self, member: object) -> bool:
+    def add(self, member: _T) -> bool:
         """Add a member until it is removed. Return whether it is new."""
     @_needs_session
     @_adds
     @_call
-    def join(self, member: object) -> bool:
+    def join(self, member: _T) -> bool:
         """Add a member until the caller's session ends. Return whether it is new.
 
         An existing member now belongs to the caller's session.
         """
     @_call
-    def remove(self, member: object) -> None:
+    def remove(self, member: _T) -> None:
         """Remove a member. Raise KeyError if it does not exist."""
     @_call
-    def leave(self, member: object) -> bool:
+    def leave(self, member: _T) -> bool:
         """Remove a member. Return whether it existed."""
     @_read
-    def members(self) -> list[Any]:
+    def members(self) -> list[_T]:
         """Return the members, the oldest first."""
     @_read
-    def page(self, after: int = 0) -> tuple[int | None, list[Any]]:
+    def page(self, after: int = 0) -> tuple[int | None, list[_T]]:
         """Return the `after` of the next page, and one page of the members.
 
         On the last page, `after` is None. Lists that are larger than a reply can only be read in

@@ -10,9 +10,14 @@
 //!
 //! Further decorators above `_call` declare the method's [`Role`], its [`SessionRule`] and its
 //! [`Growth`].
+//!
+//! Type variables are only for type checkers, and so are overloads without `_call` or `_read`.
 
 use super::{Declaration, Growth, Owner, Role, SessionRule};
 use crate::interface::{Method, Parameter, ParameterKind, SPECIAL_METHODS};
+
+/// The type variables of the containers.
+const TYPE_VARIABLES: [&str; 3] = ["_T", "_K", "_V"];
 
 /// The classes of a stub file, not read yet.
 pub(super) struct Stubs(Vec<ClassText>);
@@ -29,6 +34,7 @@ impl Stubs {
         let classes = text.split("\nclass ").skip(1).map(|class| {
             let (header, body) = class.split_once(':').expect("a class has a body");
             let (name, base) = header.trim_end_matches(')').split_once('(').unwrap_or((header, ""));
+            let base = base.split('[').next().filter(|&base| base != "Generic").unwrap_or_default();
             ClassText { name, base, body }
         });
         Self(classes.collect())
@@ -60,6 +66,7 @@ impl Stubs {
         for (before, method) in std::iter::zip(&parts, parts.iter().skip(1)) {
             // The decorators are the last lines before `def`.
             let decorators = before.lines().rev().map_while(|line| line.trim().strip_prefix('@'));
+            let decorators = decorators.filter(|&decorator| decorator != "overload");
             add_method(method, decorators.map(Decorator::new), to);
         }
     }
@@ -195,27 +202,37 @@ impl Method {
             name: name.into(),
             doc,
             parameters: parameters.filter_map(|text| Parameter::declared(text.trim())).collect(),
-            returns: returns.split(':').next().unwrap_or_default().into(),
+            returns: without_type_variables(returns.split(':').next().unwrap_or_default()),
             read_only,
         }
     }
 }
 
 impl Parameter {
-    /// Reads a parameter such as `n: int = 1`; `None` for `self`, which has no type.
+    /// Reads a parameter such as `n: int = 1`; `None` for `self`.
     fn declared(text: &str) -> Option<Self> {
-        let (name, rest) = text.split_once(": ")?;
+        let (name, rest) = text.split_once(": ").filter(|&(name, _)| name != "self")?;
         let (annotation, default) = match rest.split_once(" = ") {
             Some((annotation, default)) => (annotation, Some(default)),
             None => (rest, None),
         };
+        let annotation = if TYPE_VARIABLES.contains(&annotation) { "object" } else { annotation };
         Some(Self {
             name: name.into(),
             kind: ParameterKind::PositionalOrKeyword,
             default: default.map(Into::into),
-            annotation: annotation.into(),
+            annotation: without_type_variables(annotation),
         })
     }
+}
+
+fn without_type_variables(annotation: &str) -> String {
+    let is_boundary = |char: char| !char.is_alphanumeric() && char != '_';
+    let parts = annotation.split_inclusive(is_boundary).flat_map(|part| {
+        let (name, boundary) = part.split_at(part.find(is_boundary).unwrap_or(part.len()));
+        [if TYPE_VARIABLES.contains(&name) { "Any" } else { name }, boundary]
+    });
+    parts.collect()
 }
 
 /// Returns the first docstring in one line.
@@ -288,6 +305,33 @@ class B(A):
             (&[enter, leave][..], SessionRule::Always)
         );
         assert_eq!((b.roles(), b.session_rule("leave")), (&[enter][..], SessionRule::Never));
+    }
+
+    #[test]
+    fn type_variables_and_further_overloads_are_left_out() {
+        let generic = "
+class _A(Generic[_K, _V]):
+    @overload
+    @_adds
+    @_call
+    def put(self: _A[Any, Never], key: _K, more: dict[_K, _V] | None = None) -> Any: ...
+    @overload
+    def put(self, key: _K) -> _V | None: ...
+
+class B(_A[_K, _V]):
+    @_read
+    def items(self) -> list[tuple[_K, _V]]: ...
+";
+        let plain = "
+class B:
+    @_adds
+    @_call
+    def put(self, key: object, more: dict[Any, Any] | None = None) -> Any: ...
+    @_read
+    def items(self) -> list[tuple[Any, Any]]: ...
+";
+        let [generic, plain] = [generic, plain].map(|stubs| Stubs::new(stubs).read("B"));
+        assert_eq!((generic.interface, generic.growths), (plain.interface, plain.growths));
     }
 
     #[test]

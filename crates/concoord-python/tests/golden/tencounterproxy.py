@@ -1,11 +1,13 @@
-"""A proxy of tencounter.TenCounter, written by `concoord object -o tencounter.TenCounter`."""
+"""Written by `concoord object -o tencounter.TenCounter`. Do not edit it."""
+# fmt: off
+# ruff: noqa
 
 from __future__ import annotations
 
-from concoord import Proxy
+import concoord
 
 
-class TenCounter(Proxy):
+class TenCounter(concoord.Proxy):
     """Counts in tens.
 
     The tutorial describes a similar class.
@@ -16,7 +18,7 @@ class TenCounter(Proxy):
 
     def __concoordinit__(self, value: int = 0) -> None:
         """Start from `value`."""
-        self._call("__concoordinit__", value)
+        return self._call("__concoordinit__", value)
 
     def inherited(self) -> str:
         """Return a value from the base class."""

@@ -1,13 +1,29 @@
+"""Written by `concoord object -o tencounter.TenCounter`. Do not edit it."""
+# fmt: off
+# ruff: noqa
+# mypy: disable-error-code="override"
+# pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
+# pyright: reportSelfClsParameterName=false
+
 from typing import Any
+import concoord
 import datetime
 
-from concoord import Proxy
-
-class TenCounter(Proxy):
+class TenCounter(concoord.Proxy):
     """Counts in tens.
 
     The tutorial describes a similar class.
     """
+
+    def __init__(
+        self,
+        bootstrap: str = '',
+        timeout: float = 60,
+        name: str = '',
+        session: concoord.Session | None = None,
+        *,
+        value: int = ...,
+    ) -> None: ...
 
     def __concoordinit__(self, value: int = 0) -> None: ...
 
@@ -21,7 +37,7 @@ class TenCounter(Proxy):
 
     def keep(self, key: Any, /, value: Any, *, at: datetime.date = ..., limit: Any = 1000) -> Any: ...
 
-    def close(self, account: str) -> str: ...  # type: ignore[override]
+    def close(self, account: str) -> str: ...
 
     def double(self, number: int) -> int: ...
 

@@ -24,6 +24,7 @@ from concoord._client.proxy import (
     parties,
 )
 from concoord._client.session import Session
+from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
 from concoord._old_names import keep_old_name
 from concoord.exception import (
@@ -98,7 +99,7 @@ async def _changes(
             await call(client, WATCH, (False,), {}, watcher)
 
 
-class Proxy:
+class Proxy(Subscriptable):
     """A proxy of a replicated object. `await` each of its methods."""
 
     __slots__ = ("__weakref__", "_client", "_ownership", "_starting_watch")
@@ -213,7 +214,7 @@ class Proxy:
         elif self._ownership is Ownership.OWNED:
             await asyncio.get_running_loop().run_in_executor(None, self._client.close)
 
-    async def __aenter__(self) -> Any:
+    async def __aenter__(self) -> Self:
         """Return the proxy. The end of the `async with` block closes it."""
         return self
 
@@ -298,7 +299,7 @@ class Holder(Proxy):
         """Whether the lock is lost, or may be: no reply came for the session timeout."""
         return self._client.lost
 
-    async def __aenter__(self) -> int:
+    async def __aenter__(self) -> int:  # type: ignore[override]
         """Acquire. Return the fencing token."""
         token: int = await call(self._client, next(iter(self._roles.release_methods)), (), {})
         if not _is_acquired(token):

@@ -9,6 +9,7 @@ from concoord._client.lock_proxy import Holder, native
 from concoord._client.pages import with_pages
 from concoord._client.proxy import Proxy, class_from
 from concoord._client.source import class_name
+from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import LocalObject, builtin_interface, builtin_roles
 from concoord._interface import INIT, parse_interface
 
@@ -36,7 +37,7 @@ class Roles(NamedTuple):
     """The methods that reacquire, and for each of them the method that returns the new token."""
 
 
-class Local:
+class Local(Subscriptable):
     """A built-in object in this process. It runs the same code as on replicas."""
 
     __slots__ = ("__weakref__", "_call", "_object")

@@ -12,6 +12,7 @@ from concoord._client.batch import Batch
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session
 from concoord._client.source import Style, class_name, class_source
+from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
 from concoord._interface import CREATE, INIT, interface_of, parse_interface
 from concoord._old_names import keep_old_name
@@ -55,7 +56,7 @@ class Party(NamedTuple):
     """When it acquired the object: seconds since 1970, by the clock of the replicas."""
 
 
-class Proxy:
+class Proxy(Subscriptable):
     """A proxy of a replicated object. Its methods are called on the replicas.
 
     Threads may share a proxy. A forked process gets its own connection and session at its first
@@ -298,7 +299,8 @@ class ProxyType(Protocol[T_co]):
 def proxy_for(cls: type[T]) -> ProxyType[T]:
     """Create a proxy class with the methods, signatures, docstrings and types of `cls`.
 
-    Use the proxy like an object of the class. `with` and `concoord.close` close it.
+    Use the proxy like an object of the class. `with` and `concoord.close` close it. Type checkers
+    take it for such an object, and know the members of `Proxy` after `isinstance(proxy, Proxy)`.
     """
     if not isinstance(cls, type):
         message = f"proxy_for takes a class, not {cls!r}"
@@ -342,10 +344,11 @@ def text(proxy: object) -> str:
     return Proxy.text(_checked(proxy))
 
 
-def class_from(interface: Interface, base: type, module: str) -> Any:
+def class_from(interface: Interface, base: type, module: str, *, is_awaited: bool = False) -> Any:
     """Create a class in `module` with the methods of `interface`. `base` makes the calls."""
     # Annotations stay strings, because their names may not exist here.
-    source = "from __future__ import annotations\n" + class_source(interface, Style(False, "Base"))
+    style = Style(False, "Base", is_awaited)
+    source = "from __future__ import annotations\n" + class_source(interface, style)
     names: dict[str, Any] = {"Base": base, "__name__": module}
     exec(compile(source, f"<proxy of {interface.name}>", "exec"), names)  # noqa: S102 - our source
     return names[class_name(interface)]

@@ -10,8 +10,6 @@ import textwrap
 from inspect import Parameter as Kind
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._interface import INIT
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -19,23 +17,36 @@ if TYPE_CHECKING:
 
 LINE_CHARS_MAX = 100
 
+NEVER_CALLED = ("__repr__", "__str__")
+"""`str` and `repr` of a proxy never call the object."""
+
+NEVER_AWAITED = ("__bool__", "__contains__", "__len__")
+"""Python calls these without `await`, so a proxy for asyncio can't have them."""
+
 
 class Style(NamedTuple):
-    """Whether the source is a module or a stub, and its base class."""
+    """Whether the source is a module or a stub, and its kind of proxy."""
 
     stub: bool
     """Whether to write signatures only."""
     base: str
     """The class to inherit from."""
+    is_awaited: bool = False
+    """Whether the proxy is for asyncio."""
 
 
-def class_source(interface: Interface, style: Style) -> str:
-    """Return the source of a class with the methods of an interface."""
-    lines = [f"class {class_name(interface)}({style.base}):"]
+def class_source(interface: Interface, style: Style, prefix: str = "") -> str:
+    """Return the source of a class with the methods of an interface. `prefix` starts its name."""
+    lines = [f"class {prefix}{class_name(interface)}({style.base}):"]
     body = [_doc_source(interface.doc)] if interface.doc else []
     if not style.stub:
         body.append(f"__slots__ = ()\n_class = {_quoted(interface.name)}")
-    body += [_method_source(name, method, style) for name, method in _named(interface.methods)]
+    omitted = NEVER_CALLED + (NEVER_AWAITED if style.is_awaited else ())
+    methods = {method.name: method for method in interface.methods if method.name not in omitted}
+    body += [_method_source(method, style) for method in methods.values()]
+    if style.is_awaited and not style.stub and "close" in methods:
+        # The end of `async with` closes the proxy, and does not call the object.
+        body.append(f"async def __aexit__(self, *_):\n    await {style.base}.close(self)")
     lines.append(textwrap.indent("\n\n".join(body), "    "))
     return "\n".join(lines) + "\n"
 
@@ -61,30 +72,25 @@ def _quoted(name: str) -> str:
     return f'"{".".join(checked(part) for part in name.split("."))}"'
 
 
-def _named(methods: list[Method]) -> Iterator[tuple[str, Method]]:
-    """Yield the methods of the proxy with their names. `str` and `repr` never call the object."""
-    for method in methods:
-        if method.name not in ("__repr__", "__str__"):
-            yield checked(method.name), method
-
-
-def _method_source(name: str, method: Method, style: Style) -> str:
+def _method_source(method: Method, style: Style) -> str:
+    name = checked(method.name)
     receiver = "self"
     while receiver in (parameter.name for parameter in method.parameters):
         receiver += "_"
     returns = method.returns or ("Any" if style.stub else "")
     arrow = f" -> {returns}" if returns else ""
     parameters = [receiver, *_parameters_source(method.parameters, style)]
-    head = f"def {name}({', '.join(parameters)}){arrow}:"
+    # At run time, a plain function that returns the coroutine of the call is faster.
+    start = "async def" if style.stub and style.is_awaited and name != "__init__" else "def"
+    head = f"{start} {name}({', '.join(parameters)}){arrow}:"
     if len(head) + 4 > LINE_CHARS_MAX:
-        head = "\n    ".join([f"def {name}(", *(f"{each}," for each in parameters)])
+        head = "\n    ".join([f"{start} {name}(", *(f"{each}," for each in parameters)])
         head += f"\n){arrow}:"
     if style.stub:
-        # `Proxy.close` may have another signature.
-        return head + (" ...  # type: ignore[override]" if name == "close" else " ...")
+        return f"{head} ..."
     call = ", ".join([f'"{method.name}"', *_arguments_source(method.parameters)])
     doc = [_doc_source(method.doc)] if method.doc else []
-    body = [*doc, f"{'' if name == INIT else 'return '}{receiver}._call({call})"]
+    body = [*doc, f"return {receiver}._call({call})"]
     return "\n".join([head, textwrap.indent("\n".join(body), "    ")])
 
 

@@ -6,22 +6,21 @@ Programs that lack the class can import the proxy.
 from __future__ import annotations
 
 import argparse
-import ast
-import builtins
 import inspect
 import os
 import re
 import sys
-import typing
+from inspect import Parameter as Kind
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._client.source import Style, class_name, class_source
 from concoord._host.load import LoadError, load_class
-from concoord._interface import Interface, Method, interface_of
+from concoord._interface import INIT, Interface, Method, Parameter, interface_of
+from concoord._tools.annotations import Annotations
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
 BASES = {0: "Proxy", 1: "Proxy", 2: "BatchProxy", 3: "AsyncProxy"}
 """The base class of the proxy, for each number that `-p` accepts.
@@ -29,16 +28,71 @@ BASES = {0: "Proxy", 1: "Proxy", 2: "BatchProxy", 3: "AsyncProxy"}
 1 was a blocking proxy in the first ConCoord. Every `Proxy` may block.
 """
 
-OFFERED = frozenset({"Any", "Future", *BASES.values()})
-"""Names that a stub can use without a further import."""
+AIO_PREFIX = "Async"
+"""The proxy of `Account` for asyncio is `AsyncAccount`."""
+
+# Formatters and linters must leave the files as they are, or `--check` would fail.
+UNFORMATTED = "# fmt: off\n# ruff: noqa\n"
+
+# A method of the object may replace a member of the proxy, such as `close`, or have a parameter
+# `self` that is not the first.
+OVERRIDING = """\
+# mypy: disable-error-code="override"
+# pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
+# pyright: reportSelfClsParameterName=false
+"""
 
 
 class GenerateError(Exception):
-    """The proxy can't be written. The message logs why and what to do."""
+    """The proxy can't be written. The message says why and what to do."""
+
+
+class Kinds(NamedTuple):
+    """The kinds of proxies to write for each class."""
+
+    number: int
+    """A key of `BASES`."""
+    with_aio: bool
+
+    def styles(self, *, stub: bool) -> Iterator[tuple[Style, str]]:
+        """Yield the style of each proxy, and the prefix of its name."""
+        yield Style(stub, f"concoord.{BASES[self.number]}"), ""
+        if self.with_aio:
+            yield Style(stub, "concoord.aio.Proxy", is_awaited=True), AIO_PREFIX
+
+    @property
+    def has_futures(self) -> bool:
+        """Whether the methods of the proxy for threads return futures."""
+        return BASES[self.number] != "Proxy"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command. Return 4 if the class can't be loaded, 1 if the proxy can't be written."""
+    """Run the command.
+
+    Return 4 if a class can't be loaded, 3 if a file is out of date, 1 if it can't be written.
+    """
+    options = _parser().parse_args(arguments)
+    log = print if options.verbose else lambda *_: None
+    try:
+        modules = _load(options.objectname, log)
+        log("Creating the proxy")
+        files: dict[Path, str] = {}
+        for path, classes in modules.items():
+            module, stub = sources(classes, Kinds(options.proxytype, options.aio))
+            files |= {path: module, path.with_suffix(".pyi"): stub}
+        if options.check:
+            return _check(files)
+        for path, source in files.items():
+            _replace(path, source)
+    except (LoadError, GenerateError) as error:
+        print(f"concoord object: {error}", file=sys.stderr)  # noqa: T201
+        return 4 if isinstance(error, LoadError) else 1
+    for path in modules:
+        print("Client proxy file created with name: ", path)  # noqa: T201
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="concoord object",
         description="Write the proxy of a class beside its source.",
@@ -46,6 +100,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "-o",
         "--objectname",
+        action="append",
         required=True,
         metavar="OBJECTNAME",
         help="client object dotted name: module.Class",
@@ -59,23 +114,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="0 or 1: each call waits for its result; 2: calls return futures and are sent in "
         "batches; 3: calls return futures and are sent at once",
     )
+    parser.add_argument("--aio", action="store_true", help="also write a proxy for asyncio")
+    parser.add_argument("--check", action="store_true", help="fail if a file is out of date")
     parser.add_argument("-v", "--verbose", action="store_true", help="print each step")
-    options = parser.parse_args(arguments)
-    log = print if options.verbose else lambda *_: None
-    try:
-        name = _dotted(options.objectname)
+    return parser
+
+
+def _load(names: list[str], log: Callable[[str], object]) -> dict[Path, dict[type, Interface]]:
+    """Load classes, and group them by the file of their proxies."""
+    modules: dict[Path, dict[type, Interface]] = {}
+    for name in sorted(map(_dotted, names)):
         log(f"Importing {name}")
         cls = load_class(name)
         interface = interface_of(cls)._replace(name=name)
         for method in interface.methods:
             log(f"  {method.name}{' (read-only)' if method.read_only else ''}")
-        log("Creating the proxy")
-        path = write(cls, interface, BASES[options.proxytype])
-    except (LoadError, GenerateError) as error:
-        print(f"concoord object: {error}", file=sys.stderr)  # noqa: T201
-        return 4 if isinstance(error, LoadError) else 1
-    print("Client proxy file created with name: ", path)  # noqa: T201
-    return 0
+        try:
+            source = Path(inspect.getfile(cls))
+        except (TypeError, OSError) as error:
+            message = f"{name} has no source file next to which the proxy could be written"
+            raise GenerateError(message) from error
+        modules.setdefault(source.with_name(f"{source.stem}proxy.py"), {})[cls] = interface
+    return modules
 
 
 def _dotted(name: str) -> str:
@@ -94,130 +154,86 @@ def _dotted(name: str) -> str:
     return found[0] if found else name
 
 
-def write(cls: type, interface: Interface, base: str = "Proxy") -> Path:
-    """Write the proxy and its stub. Return the path of the proxy."""
-    try:
-        source = Path(inspect.getfile(cls))
-    except (TypeError, OSError) as error:
-        message = f"{interface.name} has no source file next to which the proxy could be written"
-        raise GenerateError(message) from error
-    path = source.with_name(f"{source.stem}proxy.py")
-    try:
-        _replace(path, proxy_source(interface, base))
-        _replace(path.with_suffix(".pyi"), stub_source(cls, interface, base))
-    except OSError as error:
-        message = f"can't write {error.filename or path}: {error.strerror}"
-        raise GenerateError(message) from error
-    return path
+def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
+    """Return the source of a module with the proxies of some classes, and that of its stub."""
+    names = [
+        prefix + class_name(interface)
+        for interface in classes.values()
+        for _, prefix in kinds.styles(stub=False)
+    ]
+    if len(set(names)) < len(names):
+        message = f"two proxies would be named {max(names, key=names.count)}: rename a class"
+        raise GenerateError(message)
+    # Within its class, a method such as `list` hides the type of that name.
+    method_names = [method.name for interface in classes.values() for method in interface.methods]
+    annotations = Annotations(names + method_names)
+    interfaces = [annotations.typed(cls, interface) for cls, interface in classes.items()]
+    imports = {"import concoord", *(["import concoord.aio"] if kinds.with_aio else [])}
+    stub_imports = imports | annotations.imports
+    if kinds.has_futures:
+        stub_imports.add("import concurrent.futures")
+
+    header = _header(interfaces, kinds)
+    module = [f"{header}\nfrom __future__ import annotations\n\n{_lines(imports)}"]
+    stub = [f"{header}{OVERRIDING}\n{_lines(stub_imports)}"]
+    for interface in interfaces:
+        module += [class_source(interface, *style) for style in kinds.styles(stub=False)]
+        for style, prefix in kinds.styles(stub=True):
+            methods = interface.methods
+            if kinds.has_futures and not style.is_awaited:
+                methods = [_returning_future(method) for method in methods]
+            methods = [_constructor(interface, style), *methods]
+            stub.append(class_source(interface._replace(methods=methods), style, prefix))
+    return "\n\n".join(module), "\n".join(stub)
 
 
-def proxy_source(interface: Interface, base: str = "Proxy") -> str:
-    """Return the source of the module of a proxy."""
-    return (
-        f'"""A proxy of {interface.name}, written by `concoord object -o {interface.name}`."""\n\n'
-        "from __future__ import annotations\n\n"
-        f"from concoord import {base}\n\n\n" + class_source(interface, Style(False, base))
-    )
+def _header(interfaces: list[Interface], kinds: Kinds) -> str:
+    words = [f"-o {interface.name}" for interface in interfaces]
+    words += [f"-p {kinds.number}"] if kinds.has_futures else []
+    words += ["--aio"] if kinds.with_aio else []
+    return f'"""Written by `concoord object {" ".join(words)}`. Do not edit it."""\n{UNFORMATTED}'
 
 
-def stub_source(cls: type, interface: Interface, base: str = "Proxy") -> str:
-    """Return the source of the stub of a proxy."""
-    imports = _Imports(cls)
-    typed = imports.known(interface)
-    lines = {"from typing import Any", *imports.lines}
-    if base != "Proxy":
-        lines.add("from concurrent.futures import Future")
-        typed = typed._replace(methods=[_returning_future(method) for method in typed.methods])
-    return "\n".join([*sorted(lines), "", f"from concoord import {base}", "", ""]) + class_source(
-        typed, Style(True, base)
-    )
+def _lines(statements: set[str]) -> str:
+    return "".join(f"{statement}\n" for statement in sorted(statements))
 
 
 def _returning_future(method: Method) -> Method:
-    return method._replace(returns=f"Future[{method.returns or 'Any'}]")
+    return method._replace(returns=f"concurrent.futures.Future[{method.returns or 'Any'}]")
 
 
-class _Imports:
-    """The imports that a stub needs for the names of its annotations."""
-
-    def __init__(self, cls: type) -> None:
-        self.lines: set[str] = set()
-        self._cls = cls
-        self._module = sys.modules[cls.__module__]
-        self._imported = dict(_imports(self._module))
-
-    def known(self, interface: Interface) -> Interface:
-        """Remove annotations with names that can't be imported."""
-        return interface._replace(
-            methods=[
-                method._replace(
-                    returns=self._annotation(method.returns),
-                    parameters=[
-                        each._replace(annotation=self._annotation(each.annotation))
-                        for each in method.parameters
-                    ],
-                )
-                for method in interface.methods
-            ]
-        )
-
-    def _annotation(self, source: str) -> str:
-        names = {
-            node.id for node in ast.walk(ast.parse(source or "''")) if isinstance(node, ast.Name)
-        }
-        lines = [self._line(name, source) for name in sorted(names)]
-        if None in lines:
-            return ""
-        self.lines.update(line for line in lines if line)
-        return source
-
-    def _line(self, name: str, source: str) -> str | None:
-        """Return the import for a name.
-
-        It is empty if the name needs no import, and `None` if the name can't be imported.
-        """
-        if name == class_name(Interface(self._cls.__name__, "", [])):
-            return None  # the name of the proxy class
-        if name in self._imported:
-            return self._imported[name]
-        if name in vars(self._module):
-            return f"from {self._module.__name__} import {name}"
-        if name in vars(builtins) or name in OFFERED:
-            return ""
-        if hasattr(typing, name):
-            return f"from typing import {name}"
-        modules = [dotted for dotted in _prefixes(name, source) if dotted in sys.modules]
-        return f"import {modules[-1]}" if modules else None
+def _constructor(interface: Interface, style: Style) -> Method:
+    """Return the constructor of a proxy: it takes its own arguments, then those of the class."""
+    lender = "concoord.Session | concoord.aio.Proxy" if style.is_awaited else "concoord.Session"
+    own = {
+        "bootstrap": ("''", "str"),
+        "timeout": ("60", "float"),
+        "name": ("''", "str"),
+        "session": ("None", f"{lender} | None"),
+    }
+    parameters = [Parameter(name, Kind.POSITIONAL_OR_KEYWORD, *rest) for name, rest in own.items()]
+    for each in next(method for method in interface.methods if method.name == INIT).parameters:
+        if each.kind == Kind.VAR_KEYWORD:
+            parameters.append(each._replace(name="arguments") if each.name in own else each)
+        elif each.kind in (Kind.POSITIONAL_OR_KEYWORD, Kind.KEYWORD_ONLY) and each.name not in own:
+            # The proxy of an object that exists needs none of them.
+            parameters.append(each._replace(kind=Kind.KEYWORD_ONLY, default="..."))
+    return Method("__init__", "", parameters, "None", read_only=False)
 
 
-def _imports(module: object) -> Iterator[tuple[str, str]]:
-    """Yield the names that a module imports, each with its import statement."""
-    try:
-        tree = ast.parse(inspect.getsource(module))  # type: ignore[arg-type]
-    except (OSError, TypeError, SyntaxError):
-        return
-    package = getattr(module, "__package__", "") or ""
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            for alias in node.names:
-                as_name = f" as {alias.asname}" if alias.asname else ""
-                bound = alias.asname or alias.name.partition(".")[0]
-                yield bound, f"import {alias.name}{as_name}"
-        elif isinstance(node, ast.ImportFrom) and node.module != "__future__":
-            parts = package.split(".")
-            above = ".".join(parts[: len(parts) - node.level + 1]) if node.level else ""
-            origin = ".".join(part for part in (above, node.module) if part)
-            for alias in node.names:
-                as_name = f" as {alias.asname}" if alias.asname else ""
-                yield alias.asname or alias.name, f"from {origin} import {alias.name}{as_name}"
-
-
-def _prefixes(name: str, source: str) -> Iterator[str]:
-    """Yield the dotted names that start with `name` in an annotation, the shortest first."""
-    yield name
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Attribute) and ast.unparse(node).startswith(f"{name}."):
-            yield ast.unparse(node)
+def _check(files: dict[Path, str]) -> int:
+    """Name the files that lack this content. Return the exit code."""
+    code = 0
+    for path, source in files.items():
+        try:
+            if path.read_text(encoding="utf-8", errors="replace") == source:
+                continue
+            problem = "is out of date"
+        except OSError as error:
+            problem = f"can't be read: {error.strerror}"
+        print(f"concoord object: {path} {problem}", file=sys.stderr)  # noqa: T201
+        code = 3
+    return code
 
 
 def _replace(path: Path, source: str) -> None:
@@ -227,7 +243,10 @@ def _replace(path: Path, source: str) -> None:
     try:
         with new.open("x", encoding="utf-8") as file:
             file.write(source)
-        os.replace(new, path)  # noqa: PTH105 - its errors name both files
+        new.replace(path)
+    except OSError as error:
+        message = f"can't write {path}: {error.strerror}"
+        raise GenerateError(message) from error
     finally:
         new.unlink(missing_ok=True)
 

@@ -14,35 +14,14 @@ already acquired a lock or taken an item.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
+from concoord._client.aio_classes import awaited_class, proxy_for
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.pages import with_pages
-from concoord._client.proxy import class_from
-from concoord._interface import interface_of
-
-if TYPE_CHECKING:
-    from concoord._interface import Interface
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
-
-
-def proxy_for(cls: type) -> Any:
-    """Create the asyncio proxy class of a class."""
-    return _class_from(interface_of(cls), Proxy)
-
-
-def _class_from(interface: Interface, base: type) -> Any:
-    """Create a proxy class without the special methods that Python calls without `await`."""
-    proxy = class_from(interface, base, __name__)
-    for name in ("__bool__", "__contains__", "__len__"):
-        if name in vars(proxy):
-            delattr(proxy, name)
-    if "close" in vars(proxy):
-        # The end of `async with` closes the proxy, and does not call the object.
-        proxy.__aexit__ = lambda self, *_: Proxy.close(self)
-    return proxy
 
 
 def __getattr__(name: str) -> Any:
@@ -50,5 +29,5 @@ def __getattr__(name: str) -> Any:
     interface = interface_by_name(name)
     holder = ConditionHolder if name == "Condition" else Holder
     base = base_class(roles_by_name(name), Proxy, holder)
-    globals()[name] = proxy = with_pages(_class_from(interface, base), is_awaited=True)
+    globals()[name] = proxy = with_pages(awaited_class(interface, base), is_awaited=True)
     return proxy

@@ -82,7 +82,7 @@ class RateLimiter(Proxy):
         guarded._limit = self._limit  # noqa: SLF001 - of this class
         return guarded
 
-    async def __aenter__(self) -> float:
+    async def __aenter__(self) -> float:  # type: ignore[override]
         """Acquire one unit of the default key."""
         return await self.acquire()
 
