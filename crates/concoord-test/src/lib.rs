@@ -8,15 +8,18 @@
     reason = "a failed test stops, and most names say enough"
 )]
 
+pub mod bank_checker;
 pub mod checker;
 pub mod fake_worker;
 pub mod fuzz;
 pub mod history;
+pub mod list_checker;
 pub mod lock_checker;
 mod needs;
 mod random;
 mod reserved_port;
 pub mod responder;
+pub mod transaction;
 mod wait;
 
 pub use needs::{Need, SKIPPED_VARIABLE, lacks, venv_python};

@@ -7,5 +7,7 @@
     reason = "a failed test stops and prints its input"
 )]
 
+mod bank_checker;
 mod checkers;
 mod corpus;
+mod list_checker;
