@@ -18,8 +18,8 @@ class Register:
         return self.numbers.get(key, 0)
 
     def write(self, key: int, number: int) -> None:
-        """Replace the number, but ignore multiples of five."""
-        if number % 5:
+        """Replace the number, but ignore even ones."""
+        if number % 2:
             self.numbers[key] = number
 
     def swap(self, key: int, old: int, new: int) -> bool:
