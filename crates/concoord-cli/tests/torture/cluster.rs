@@ -185,7 +185,9 @@ impl Setup {
         } else {
             command.args(["--python", &self.python]);
             // The worker reads its objects from the store again after each checkpoint.
-            command.args(["--cache", "0objects"]);
+            // Transactions use both cached and evicted ones.
+            let cache = if self.kind.has_transactions() { "10objects" } else { "0objects" };
+            command.args(["--cache", cache]);
         }
         if self.short_timeouts && self.witness != Some(host) {
             command.args(["--dead-timeout", "2", "--session-timeout", "2"]);

@@ -15,14 +15,14 @@ use concoord_test::{Random, until};
 use crate::gateways;
 
 /// The number of concurrent clients.
-const CLIENTS: usize = 6;
+pub(crate) const CLIENTS: usize = 6;
 
 /// The longest pause between two calls of a client. It keeps histories short enough to be checked.
-const PAUSE_MS: u64 = 8;
+pub(crate) const PAUSE_MS: u64 = 8;
 
 /// How long a call may take. Half of the clients wait for the end of a fault. The others give up
 /// earlier, so that histories contain calls with an unknown outcome.
-const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_millis(900)];
+pub(crate) const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_millis(900)];
 
 /// How many calls of one client in a row may go without a reply. With the shorter timeout that
 /// takes longer than any fault.
@@ -40,10 +40,14 @@ pub(crate) enum Kind {
     Holders,
     /// As `FetchAdd`, over HTTP: see [`crate::gateways`].
     Gateway,
+    /// Transfers between accounts: see [`crate::bank`].
+    Bank,
+    /// Transactions over several lists: see [`crate::lists`].
+    Lists,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Register,
         Self::Counter,
         Self::FetchAdd,
@@ -51,6 +55,8 @@ impl Kind {
         Self::Lock,
         Self::Holders,
         Self::Gateway,
+        Self::Bank,
+        Self::Lists,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -62,6 +68,8 @@ impl Kind {
             Self::Lock => "lock",
             Self::Holders => "holders",
             Self::Gateway => "gateway",
+            Self::Bank => "bank",
+            Self::Lists => "lists",
         }
     }
 
@@ -74,7 +82,13 @@ impl Kind {
             Self::Queue => "objects.Queue",
             Self::Lock => "objects.Lock",
             Self::Holders => "concoord.object.lock.Lock",
+            Self::Bank => "transactions.Account",
+            Self::Lists => "transactions.List",
         }
+    }
+
+    pub(crate) const fn has_transactions(self) -> bool {
+        matches!(self, Self::Bank | Self::Lists)
     }
 
     /// How many calls a key gets before the clients use the next one. Queues have short histories,
@@ -84,14 +98,14 @@ impl Kind {
         match self {
             Self::Register | Self::FetchAdd | Self::Lock | Self::Gateway => 100,
             Self::Queue => 40,
-            Self::Counter | Self::Holders => u64::MAX,
+            Self::Counter | Self::Holders | Self::Bank | Self::Lists => u64::MAX,
         }
     }
 
     /// The call that reads the final state of a key.
     const fn last(self) -> Call {
         match self {
-            Self::Register | Self::Counter | Self::Holders => Call::Read,
+            Self::Register | Self::Counter | Self::Holders | Self::Bank | Self::Lists => Call::Read,
             Self::FetchAdd | Self::Gateway => Call::Add(0),
             Self::Queue => Call::Dequeue,
             Self::Lock => Call::Acquire(-1),
@@ -116,6 +130,8 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
         Kind::Queue => "enqueue",
         Kind::Lock => "acquire",
         Kind::Holders => "release",
+        Kind::Bank => "book",
+        Kind::Lists => "fail",
     };
     for _ in 0..CALLS {
         let result = client.call(method, &arguments);
@@ -317,7 +333,7 @@ impl<'a> Caller<'a> {
             (Kind::Queue, _) => Call::Dequeue,
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
             (Kind::Lock, _) => Call::Acquire(self.owner),
-            (Kind::Holders, _) => unreachable!("the lock load has its own clients"),
+            (Kind::Holders | Kind::Bank | Kind::Lists, _) => unreachable!("it has its own clients"),
         }
     }
 

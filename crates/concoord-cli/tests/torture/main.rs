@@ -20,27 +20,31 @@
 )]
 
 mod backup_load;
+mod bank;
 mod cluster;
 mod faults;
 mod faulty_disk;
 mod gateways;
+mod lists;
 mod load;
 mod lock_load;
 mod network;
 mod run;
+mod transaction_load;
 
 use std::io::{IsTerminal, Read, Write, stdout};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use concoord_auth::{KEY_FILE_VARIABLE, KeyStore};
 
 use crate::faults::Fault;
 use crate::load::Kind;
 use crate::lock_load::Pausable;
 use crate::run::{Run, clear, fault, kind};
+use crate::transaction_load::Sending;
 
 /// Runs clusters under faults and checks that they stay linearizable. Needs root to create
 /// namespaces.
@@ -126,26 +130,36 @@ fn torture(options: &Options) -> ExitCode {
         "{:15} {:10} {:7} {:>7} {:>7} {:>7} {:>9}  verdict",
         "fault", "kind", "disk", "times", "ok", "unknown", "gap ms"
     );
-    let run = |fault, kind, durable, seed: u64, objects: &str| Run {
+    let run = |fault, kind, durable, seed: u64| Run {
         fault,
         kind,
         seconds: options.seconds,
         seed,
         durable,
         python: python(options),
-        objects: PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests").join(objects),
+        objects: classes(OBJECTS),
+        sending: Sending::Atomically,
         folder: folder().join(format!("{seed}-{}-{}", fault.name(), kind.name())),
     };
     let (mut good, mut bad, mut operations) = (0, 0, 0);
     let start = Instant::now();
     if options.short {
-        let detected = detects_lost_writes(&run(Fault::None, Kind::Register, false, seed, BROKEN));
-        *(if detected { &mut good } else { &mut bad }) += 1;
+        let calm = |kind| Run { seconds: 0, ..run(Fault::None, kind, false, seed) };
+        let one_by_one = |kind| Run { sending: Sending::OneByOne, ..calm(kind) };
+        let lossy =
+            Run { objects: classes(BROKEN), ..run(Fault::None, Kind::Register, false, seed) };
+        for (run, anomalies) in [
+            (lossy, &["not linearizable"][..]),
+            (one_by_one(Kind::Bank), &["WrongTotal"]),
+            (one_by_one(Kind::Lists), &["AbortedRead", "Cycle"]),
+        ] {
+            *(if detects(&run, anomalies) { &mut good } else { &mut bad }) += 1;
+        }
     }
     for seed in seed.. {
         for (nth, (fault, kind)) in pairs(options).into_iter().enumerate() {
             let durable = options.durable || options.short && nth % 2 == 1;
-            let judged = run_and_print(&run(fault, kind, durable, seed, OBJECTS), options.keep);
+            let judged = run_and_print(&run(fault, kind, durable, seed), options.keep);
             *(if judged.is_some() { &mut good } else { &mut bad }) += 1;
             operations += judged.unwrap_or_default();
         }
@@ -189,15 +203,17 @@ fn run_and_print(run: &Run, keep: bool) -> Option<u64> {
     Some(["ok", "unknown"].iter().filter_map(|name| figures[name].as_u64()).sum())
 }
 
-/// Runs an object that loses writes. Returns whether the checker reports it as not linearizable.
-fn detects_lost_writes(run: &Run) -> bool {
+/// Runs a broken class or client. Returns whether the checker reports all these anomalies.
+fn detects(run: &Run, anomalies: &[&str]) -> bool {
     begin_row(run);
     let result = run_in_namespaces(run);
-    let seen = matches!(&result, Err(why) if why.contains("not linearizable"));
-    let verdict = if seen { "lost writes detected".into() } else { red("NOT DETECTED") };
+    let seen = matches!(&result, Err(why) if anomalies.iter().all(|it| why.contains(it)));
+    let anomalies = anomalies.join(", ");
+    let verdict =
+        if seen { format!("planted and detected: {anomalies}") } else { red("NOT DETECTED") };
     println!("{:>33}  {verdict}", "");
     if !seen {
-        println!("the checker did not detect lost writes: {result:?}");
+        println!("the checker did not detect {anomalies}: {result:?}");
     }
     seen
 }
@@ -229,6 +245,8 @@ fn run_in_namespaces(run: &Run) -> Result<serde_json::Value, String> {
     command.args(["--seconds", &run.seconds.to_string(), "--seed", &run.seed.to_string()]);
     command.args(["--python", &run.python]).arg("--objects").arg(&run.objects);
     command.arg("--folder").arg(&run.folder);
+    let sending = run.sending.to_possible_value().expect("each variant has a name");
+    command.args(["--sending", sending.get_name()]);
     if run.durable {
         command.arg("--durable");
     }
@@ -265,6 +283,10 @@ fn wait(child: &mut std::process::Child, limit: Duration) -> bool {
 
 fn red(text: &str) -> String {
     if stdout().is_terminal() { format!("\x1b[31m{text}\x1b[0m") } else { text.into() }
+}
+
+fn classes(folder: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests").join(folder)
 }
 
 /// The folder for the logs and histories of failed runs.

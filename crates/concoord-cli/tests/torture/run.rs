@@ -10,12 +10,15 @@ use concoord_test::history::{Answer, Call, Operation};
 use concoord_test::{Random, checker};
 
 use crate::backup_load::Backups;
+use crate::bank::Bank;
 use crate::cluster::{Cluster, Setup};
 use crate::faults::{Fault, between};
 use crate::faulty_disk::Disk;
+use crate::lists::Lists;
 use crate::load::{Kind, Load};
 use crate::lock_load::LockLoad;
 use crate::network::run as run_tool;
+use crate::transaction_load::{self, Sending, TransactionLoad, Workload};
 
 /// Pauses between two faults, in milliseconds. Most are long enough for calls to succeed in
 /// between.
@@ -45,6 +48,9 @@ pub(crate) struct Run {
     /// Folder of the Python classes
     #[arg(long)]
     pub(crate) objects: PathBuf,
+    /// How clients send transactions
+    #[arg(long)]
+    pub(crate) sending: Sending,
     /// Folder for logs and the history
     #[arg(long)]
     pub(crate) folder: PathBuf,
@@ -80,38 +86,74 @@ impl Run {
         let is_short = self.kind == Kind::Holders && self.seconds < 5;
         let short_timeouts = random.below(2) == 0 || is_short;
         let mut cluster = Cluster::start(self.setup(short_timeouts));
-        let file = self.folder.join("history");
-        let bootstrap = cluster.bootstrap();
-        let may_fail = self.fault != Fault::RotateKey;
-        let figures = if self.kind == Kind::Holders {
-            let mut holders = LockLoad::start(bootstrap, self.seed, file);
-            holders.wait_for_progress();
-            let faults = self.inject(&mut cluster, &mut random, &|| holders.check());
-            holders.wait_for_progress();
-            holders.stop();
-            cluster.check_agreement();
-            holders.finish(faults, may_fail)
-        } else {
-            let load = Load::start(self.kind, bootstrap, self.seed, file, may_fail);
-            load.wait_for_progress();
-            let faults = self.inject(&mut cluster, &mut random, &|| load.check());
-            load.wait_for_progress();
-            let history = load.stop();
-            cluster.check_agreement();
-            count(self.kind, &history);
-            if let Err(violation) = checker::check(&history) {
-                panic!("{violation}");
-            }
-            figures(&history, faults)
+        let figures = match self.kind {
+            Kind::Holders => self.hold_locks(&mut cluster, &mut random),
+            Kind::Bank => self.transact::<Bank>(&mut cluster, &mut random),
+            Kind::Lists => self.transact::<Lists>(&mut cluster, &mut random),
+            _ => self.call(&mut cluster, &mut random),
         };
         println!("{figures}");
         ExitCode::SUCCESS
     }
 
+    fn call(&self, cluster: &mut Cluster, random: &mut Random) -> serde_json::Value {
+        let (file, may_fail) = (self.history_file(), self.may_fail());
+        let load = Load::start(self.kind, cluster.bootstrap(), self.seed, file, may_fail);
+        load.wait_for_progress();
+        let faults = self.inject(cluster, random, &|| load.check());
+        load.wait_for_progress();
+        let history = load.stop();
+        cluster.check_agreement();
+        count(self.kind, &history);
+        if let Err(violation) = checker::check(&history) {
+            panic!("{violation}");
+        }
+        figures(&history, faults)
+    }
+
+    fn hold_locks(&self, cluster: &mut Cluster, random: &mut Random) -> serde_json::Value {
+        let mut holders = LockLoad::start(cluster.bootstrap(), self.seed, self.history_file());
+        holders.wait_for_progress();
+        let faults = self.inject(cluster, random, &|| holders.check());
+        holders.wait_for_progress();
+        holders.stop();
+        cluster.check_agreement();
+        holders.finish(faults, self.may_fail())
+    }
+
+    fn transact<W: Workload>(
+        &self,
+        cluster: &mut Cluster,
+        random: &mut Random,
+    ) -> serde_json::Value {
+        let load = TransactionLoad::<W>::start(transaction_load::Setup {
+            bootstrap: cluster.bootstrap(),
+            seed: self.seed,
+            file: self.history_file(),
+            may_fail: self.may_fail(),
+            sending: self.sending,
+        });
+        load.wait_for_progress();
+        let faults = self.inject(cluster, random, &|| load.check());
+        load.wait_for_progress();
+        let figures = load.finish(faults);
+        cluster.check_agreement();
+        figures
+    }
+
+    fn history_file(&self) -> PathBuf {
+        self.folder.join("history")
+    }
+
+    fn may_fail(&self) -> bool {
+        self.fault != Fault::RotateKey
+    }
+
     /// Causes the fault repeatedly until the time is over. Returns how often.
     fn inject(&self, cluster: &mut Cluster, random: &mut Random, check: &dyn Fn()) -> u64 {
-        let is_durable = cluster.setup.disk != Disk::None;
-        let backups = is_durable.then(|| Backups::start(cluster.bootstrap()));
+        // Their checkpoints also let the workers evict the objects that transactions have changed.
+        let takes_backups = cluster.setup.disk != Disk::None || self.kind.has_transactions();
+        let backups = takes_backups.then(|| Backups::start(cluster.bootstrap()));
         let length = Duration::from_secs(self.seconds);
         let end = Instant::now() + length;
         let mut faults = 0;

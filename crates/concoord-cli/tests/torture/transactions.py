@@ -1,0 +1,106 @@
+"""The Python classes whose objects the torture test changes together."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import concoord
+
+Step = tuple[str, str, list[int]]
+"""The name of a list, a method, and its arguments."""
+
+
+class AbortedError(Exception):
+    """Ends a transaction after it has changed objects."""
+
+
+class Account:
+    """A balance, and the numbers of the transfers that have changed it."""
+
+    def __init__(self) -> None:
+        """Create an empty account."""
+        self.balance = 0
+        self.booked: list[int] = []
+
+    def open(self, balance: int) -> None:
+        """Set the first balance."""
+        self.balance = balance
+
+    def book(self, number: int, amount: int) -> None:
+        """Change the balance, and only then check it."""
+        self.balance += amount
+        self.booked.append(number)
+        if self.balance < 0:
+            raise AbortedError
+
+    @concoord.atomic
+    def transfer(self, number: int, to: str, amount: int) -> list[None]:
+        """Book the deposit first, so that an overdraft must undo both accounts."""
+        concoord.get(Account, to).book(number, amount)
+        self.book(number, -amount)
+        return [None, None]
+
+    @concoord.readonly
+    def read(self) -> int:
+        """Return the balance."""
+        return self.balance
+
+    @concoord.readonly
+    def audit(self) -> list[int]:
+        """Return the numbers of the transfers, followed by the balance."""
+        return [*self.booked, self.balance]
+
+    @concoord.atomic
+    def open_all(self, count: int, balance: int) -> None:
+        """Open so many accounts."""
+        for account in _accounts(count):
+            account.open(balance)
+
+    @concoord.readonly
+    def read_all(self, count: int) -> list[int]:
+        """Read so many accounts."""
+        return [account.read() for account in _accounts(count)]
+
+    @concoord.readonly
+    def audit_all(self, count: int) -> list[list[int]]:
+        """Audit so many accounts."""
+        return [account.audit() for account in _accounts(count)]
+
+
+def _accounts(count: int) -> list[Account]:
+    return [concoord.get(Account, str(name)) for name in range(count)]
+
+
+class List:
+    """A list that only grows."""
+
+    def __init__(self) -> None:
+        """Create an empty list."""
+        self.items: list[int] = []
+
+    def append(self, item: int) -> None:
+        """Append an item."""
+        self.items.append(item)
+
+    @concoord.readonly
+    def read(self) -> list[int]:
+        """Return the list itself. Later steps of a transaction must not change that result."""
+        return self.items
+
+    def fail(self) -> None:
+        """Abort the transaction."""
+        raise AbortedError
+
+    @concoord.atomic
+    def run(self, *steps: Step) -> list[Any]:
+        """Run steps, and return their results."""
+        return _run(steps)
+
+    @concoord.readonly
+    def run_reads(self, *steps: Step) -> list[Any]:
+        """Run steps that only read, without a log entry."""
+        return _run(steps)
+
+
+def _run(steps: tuple[Step, ...]) -> list[Any]:
+    return [getattr(concoord.get(List, name), method)(*args) for name, method, args in steps]
