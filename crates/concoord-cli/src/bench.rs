@@ -4,14 +4,16 @@
 //! has a connection and a session of its own, unless `--connections` makes clients share them as
 //! the threads of one program do.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
-use concoord::{Arguments, Options as ClientOptions};
+use concoord::{Arguments, CallOptions, ObjectName, Options as ClientOptions, Value};
 use concoord_json::arguments;
 use hdrhistogram::Histogram;
 use serde_json::{Value as Json, json};
@@ -30,6 +32,9 @@ use super::runtime::runtime;
 
 /// The default class.
 const OBJECT: &str = "concoord.object.counter.Counter";
+
+/// With `--names`, this argument stands for the name of another object.
+const OTHER: &str = "{other}";
 
 /// How long a replica may take to start.
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,6 +63,9 @@ pub(crate) struct Options {
     /// Its arguments in JSON: an array for positional ones, an object for named ones
     #[arg(long, value_name = "ARGS", default_value = "[]")]
     args: String,
+    /// Call a random one of the objects named 0 to N-1; the argument "{other}" names another one
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..))]
+    names: Option<u64>,
     /// Call a read-only method
     #[arg(short, long)]
     read: bool,
@@ -124,6 +132,12 @@ async fn bench(
         Some(replicas) => spawn(program, options, replicas).await?,
         None => Spawned { _replicas: Vec::new(), _folder: None, boot: options.cluster.bootstrap() },
     };
+    let call = Call {
+        class: options.object.clone(),
+        names: options.names,
+        method: options.method().to_owned(),
+        arguments,
+    };
     let mut connected = Vec::new();
     for _ in 0..options.connections() {
         let class = Some(options.object.clone());
@@ -131,15 +145,14 @@ async fn bench(
             ClientOptions { timeout: CALL_TIMEOUT, class, ..ClientOptions::default() };
         let client = Client::connect(&spawned.boot, client_options).await?;
         // The first call opens the session. It also finds out if the method or arguments are wrong.
-        client.call(options.method(), &arguments).await?;
+        call.make(&client).await?;
         connected.push(client);
     }
     note(format!("{} clients call for {:?}", options.clients, options.seconds));
     let start = Instant::now();
     let latency = Histogram::new(3).expect("three digits are allowed");
     let load = Arc::new(Load {
-        method: options.method().to_owned(),
-        arguments,
+        call,
         end: start + options.seconds,
         measured: Mutex::new(Measured { latency, unknown: 0, elapsed: Duration::ZERO }),
     });
@@ -158,10 +171,44 @@ async fn bench(
     Ok(Measured { elapsed, ..measured.into_inner().unwrap_or_else(PoisonError::into_inner) })
 }
 
-/// What all clients do, and their results.
-struct Load {
+/// The call that clients repeat.
+struct Call {
+    class: String,
+    /// The number of objects that it is spread over. Otherwise it goes to the one without a name.
+    names: Option<u64>,
     method: String,
     arguments: Arguments,
+}
+
+impl Call {
+    async fn make(&self, client: &Client) -> Result<Value, concoord::Error> {
+        let (object, arguments) = self.choose();
+        let options = CallOptions { object, ..CallOptions::default() };
+        client.call_as(&options, &self.method, &arguments, CALL_TIMEOUT).await
+    }
+
+    /// Returns the object and the arguments of the next call.
+    fn choose(&self) -> (Option<ObjectName>, Cow<'_, Arguments>) {
+        let Some(names) = self.names else { return (None, Cow::Borrowed(&self.arguments)) };
+        // Each `RandomState` has its own keys.
+        let below = |bound| RandomState::new().hash_one(()) % bound;
+        let (name, other) = (below(names), below(names - 1));
+        let other = other + u64::from(other >= name);
+        let mut arguments = self.arguments.clone();
+        let named = arguments.keyword.iter_mut().map(|(_, value)| value);
+        for value in arguments.positional.iter_mut().chain(named) {
+            if matches!(value, Value::Str(text) if text == OTHER) {
+                *value = Value::Str(other.to_string());
+            }
+        }
+        let object = ObjectName { class: self.class.clone(), name: name.to_string() };
+        (Some(object), Cow::Owned(arguments))
+    }
+}
+
+/// What all clients do, and their results.
+struct Load {
+    call: Call,
     end: Instant,
     measured: Mutex<Measured>,
 }
@@ -172,7 +219,7 @@ async fn call_until_end(client: Client, load: Arc<Load>) -> Result<(), Failure> 
         if start >= load.end {
             return Ok(());
         }
-        let result = client.call(&load.method, &load.arguments).await;
+        let result = load.call.make(&client).await;
         let nanos = u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let mut measured = load.measured.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
@@ -275,6 +322,8 @@ pub(crate) fn program(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use clap::Parser;
 
     use super::*;
@@ -283,6 +332,23 @@ mod tests {
     struct Line {
         #[command(flatten)]
         options: Options,
+    }
+
+    #[test]
+    fn names_spread_calls_over_all_pairs_of_different_objects() {
+        let text = |text: &str| Value::Str(text.into());
+        let with = |other: &str| Arguments {
+            positional: vec![text(other), text("fee")],
+            keyword: vec![("to".into(), text(other))],
+        };
+        let (class, method) = (String::new(), String::new());
+        let call = Call { class, names: Some(3), method, arguments: with(OTHER) };
+        let pairs = (0..1000).map(|_| {
+            let (object, arguments) = call.choose();
+            let other = ["0", "1", "2"].into_iter().find(|other| *arguments == with(other));
+            object.unwrap().name + other.unwrap()
+        });
+        assert!(pairs.collect::<BTreeSet<_>>().iter().eq(["01", "02", "10", "12", "20", "21"]));
     }
 
     #[test]
