@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers compare compare-durable compare-locks compare-revisions clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -12,9 +12,10 @@ help:
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
-	@echo 'make torture                    real replicas under every fault, as root, 45 minutes'
+	@echo 'make torture                    real replicas under every fault, as root, an hour'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
+	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
 	@echo 'make compare-durable            the same, with all data on disk'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
@@ -65,6 +66,12 @@ bench-state:
 	@scripts/venv tests.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_state.py $(STATES)
+
+bench-transfers:
+	@scripts/packages
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_transfers.py $(OPTIONS)
 
 bench:
 	@scripts/bench

@@ -11,6 +11,7 @@ processor time are less than `--least` times those before.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import ctypes
 import json
 import os
@@ -20,7 +21,10 @@ import sys
 import tempfile
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 ROOT = Path(__file__).resolve().parent.parent
 REPLICAS = 3
@@ -116,48 +120,46 @@ def isolate_network() -> None:
         run("ip", "link", "set", "lo", "up")
 
 
-def measure(program: Path, load: Load, seconds: float) -> Figures:
-    """Start replicas, put them under a load, and stop them."""
+@contextlib.contextmanager
+def running_replicas(
+    program: Path, python: Path, class_name: str, folder: str, *, durable: bool
+) -> Iterator[tuple[str, list[subprocess.Popen[str]]]]:
+    """Run replicas in a folder. Yield their addresses and their processes."""
     replicas: list[subprocess.Popen[str]] = []
     addresses: list[str] = []
+    try:
+        for number in range(REPLICAS):
+            command = [str(program), "replica", "-a", "127.0.0.1", "-o", class_name]
+            command += ["--python", str(python)]
+            command += ["-b", addresses[0]] if addresses else []
+            command += ["--data-dir", f"{folder}/{number}"] if durable else []
+            replica = subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=folder
+            )
+            replicas.append(replica)
+            assert replica.stdout is not None
+            addresses.append(replica.stdout.readline().split()[0].removeprefix("REPLICA-"))
+        yield ",".join(addresses), replicas
+    finally:
+        for replica in replicas:
+            replica.kill()
+        for replica in replicas:
+            replica.wait()
+            if replica.stdout is not None:
+                replica.stdout.close()
+
+
+def measure(program: Path, load: Load, seconds: float) -> Figures:
+    """Start replicas, put them under a load, and stop them."""
     with tempfile.TemporaryDirectory(prefix="data-", dir=program.parent) as folder:
         Path(folder, "hosted.py").write_text(HOSTED_SOURCE)
-        try:
-            for number in range(REPLICAS):
-                command = [str(program), "replica", "-a", "127.0.0.1", "-o", load.object]
-                command += ["--python", str(python_of(program))]
-                command += ["-b", addresses[0]] if addresses else []
-                command += ["--data-dir", f"{folder}/{number}"] if load.durable else []
-                replica = subprocess.Popen(
-                    command,
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.DEVNULL,
-                    text=True,
-                    cwd=folder,
-                )
-                replicas.append(replica)
-                assert replica.stdout is not None
-                addresses.append(replica.stdout.readline().split()[0].removeprefix("REPLICA-"))
-            words = (
-                "-o",
-                load.object,
-                *load.words,
-                "--seconds",
-                str(seconds),
-                "--json",
-                "-b",
-                ",".join(addresses),
-            )
+        with running_replicas(
+            program, python_of(program), load.object, folder, durable=load.durable
+        ) as (address, replicas):
+            words = ("-o", load.object, *load.words, "--seconds", str(seconds), "-b", address)
             before = cpu_seconds(replicas)
-            result = json.loads(run(str(program), "bench", *words))
+            result = json.loads(run(str(program), "bench", "--json", *words))
             used = cpu_seconds(replicas) - before
-        finally:
-            for replica in replicas:
-                replica.kill()
-            for replica in replicas:
-                replica.wait()
-                if replica.stdout is not None:
-                    replica.stdout.close()
     return Figures(result["calls_per_second"], used / result["calls"] * 1e6)
 
 
