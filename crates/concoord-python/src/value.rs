@@ -1,9 +1,9 @@
 //! Encodes Python objects, and converts [`Value`]s to Python objects.
 //!
 //! An object can be encoded if its exact type is a type of [`Value`], or if it is a dataclass,
-//! named tuple, enum member or exception. Other subclasses, such as an `OrderedDict`, would arrive
-//! as instances of their base class. They raise a `TypeError` that says how to convert them.
-//! `bytearray` and `memoryview` are encoded as `bytes`.
+//! pydantic model, attrs class, named tuple, enum member or exception. Other subclasses, such as an
+//! `OrderedDict`, would arrive as instances of their base class. They raise a `TypeError` that says
+//! how to convert them. `bytearray` and `memoryview` are encoded as `bytes`.
 
 mod decoder;
 mod encoder;
@@ -138,13 +138,13 @@ pub(crate) fn arguments_to_python<'py>(
     py: Python<'py>,
     arguments: &Arguments,
 ) -> PyResult<(Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>)> {
-    let positional = Decoder::Strict.tuple(py, &arguments.positional)?;
+    let positional = Decoder::Checking.tuple(py, &arguments.positional)?;
     if arguments.keyword.is_empty() {
         return Ok((positional, None));
     }
     let keyword = PyDict::new(py);
     for (name, value) in &arguments.keyword {
-        keyword.set_item(name, Decoder::Strict.object(py, value)?)?;
+        keyword.set_item(name, Decoder::Checking.object(py, value)?)?;
     }
     Ok((positional, Some(keyword)))
 }

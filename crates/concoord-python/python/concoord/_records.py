@@ -1,34 +1,48 @@
-"""Serialization of user-defined dataclasses, named tuples, enums and exceptions.
+"""Serialization of user-defined dataclasses, models, named tuples, enums and exceptions.
 
 An instance is encoded as the name of its class and the values of its attributes. The receiver looks
 for the class among the modules that it has imported: a name from the network never imports
 anything. A worker looks only among the modules that its hosted modules have imported. The instance
 is created without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a
-stand-in (`standin.py`).
+stand-in (`standin.py`). Pydantic models and attrs classes have validators, too: see `_models`.
 """
 
 from __future__ import annotations
 
 import builtins
 import dataclasses
+import datetime
+import decimal
 import enum
 import functools
 import importlib
 import inspect
 import sys
+import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord import exception
+from concoord._host import version as _version
+from concoord._host.fields import is_model, is_named_tuple
 from concoord._interface import main_module, module_name
+from concoord._models import attrs_classes, errors, field_types, generics, pydantic_models
 from concoord.exception import RemoteError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-Attributes = list[tuple[str, Any]]
+    from concoord._models import Attributes, Values
+
+    Parts = tuple[int, bool, bool, str, str, Attributes, Attributes]
 
 _PLAIN = (int, str, float, bytes, tuple, list, dict, set, frozenset)
+
+_EXACT = frozenset({
+    *_PLAIN, type(None), bool, complex, bytearray, memoryview, datetime.datetime, datetime.date,
+    datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID, Record, Row,
+})  # fmt: skip
+"""The classes whose own instances have an encoding, unlike those of their subclasses."""
 
 _STANDARD = {("queue", "Empty"), ("queue", "Full"), ("threading", "BrokenBarrierError")}
 """Exceptions of the standard library that built-in objects raise."""
@@ -42,8 +56,16 @@ def find_only_in(modules: Container[str]) -> None:
     _modules = modules
 
 
-def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attributes] | None:
-    """Return the parts of a dataclass, named tuple or enum member. Return `None` for other objects.
+def can_encode(cls: type) -> bool:
+    """Return whether instances of exactly this class have an encoding, if their parts have one."""
+    if cls in _EXACT or issubclass(cls, (enum.Enum, BaseException)) or is_named_tuple(cls):
+        return True
+    has_fields = dataclasses.is_dataclass(cls) or is_model(cls) or attrs_classes.is_attrs(cls)
+    return (has_fields and not issubclass(cls, _PLAIN)) or field_types.plain_type(cls) is not None
+
+
+def serialize(value: Any) -> Parts | None:
+    """Return the parts of a dataclass, model, named tuple or enum member, and otherwise `None`.
 
     The parts are: kind, hashable, ordered, module, class name, compared attributes, other
     attributes.
@@ -65,7 +87,7 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
     if dataclasses.is_dataclass(cls) and not isinstance(value, _PLAIN):
         ordered = inspect.getattr_static(cls, "__dataclass_params__").order
         return (DATACLASS, cls.__hash__ is not None, ordered, *name, *_fields(value))
-    return None
+    return _serialize_model(value) if _has_models() and can_encode(cls) else None
 
 
 def deserialize(
@@ -76,10 +98,18 @@ def deserialize(
     name: str,
     fields: Attributes,
     others: Attributes,
+    is_argument: bool = False,
 ) -> Any:
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
     cls = _find(module, name)
-    instance = None if cls is None else _instance(cls, kind, dict(fields), dict(others))
+    if cls is None:
+        instance = None
+    elif kind != DATACLASS or dataclasses.is_dataclass(cls):
+        instance = _instance(cls, kind, dict(fields), dict(others))
+        if is_argument and pydantic_models.is_dataclass(cls) and _has_models():
+            instance = pydantic_models.valid_dataclass(cls, instance, dict(fields + others))
+    else:
+        instance = _model(cls, dict(fields), dict(others), is_argument=is_argument)
     if instance is not None:
         return instance
     origin = Origin(kind, hashable, ordered, module, name)
@@ -95,6 +125,9 @@ def serialize_exception(
     if isinstance(error, RemoteError):
         return error._parts()  # noqa: SLF001 - of this package
     cls = type(error)
+    if errors.is_validation_error(error) and _has_models():
+        message, attributes = errors.parts(error)
+        return *errors.NAME, message, [ValueError.__name__], attributes
     # `args` of an `OSError` lacks the file name.
     args = error.args
     if isinstance(error, OSError):
@@ -121,6 +154,9 @@ def deserialize_exception(
         instance = _create_exception(vars(builtins).get(name), args)
     elif module == exception.__name__:
         instance = _create_exception(vars(exception).get(name), args)
+    elif (module, name) == errors.NAME and _has_models():
+        if (invalid := errors.create(args, dict(attributes))) is not None:
+            return invalid
     elif (module, name) in _STANDARD:
         instance = _create_exception(getattr(importlib.import_module(module), name), args)
     elif (cls := _find(module, name)) is not None and issubclass(cls, Exception):
@@ -130,6 +166,55 @@ def deserialize_exception(
     for attribute, value in attributes:
         _add(instance, attribute, value)
     return instance
+
+
+def _has_models() -> bool:
+    """Return False where a worker must compute what release 2.0 does, which had no models."""
+    return not _version.is_worker or _version.current >= _version.V2
+
+
+def _serialize_model(value: Any) -> Parts:
+    """Return the parts of a pydantic model, an attrs class, or a type for the fields of models."""
+    cls, ordered = type(value), False
+    if is_model(cls):
+        fields, others = pydantic_models.parts(value)
+    elif attrs_classes.is_attrs(cls):
+        fields, others = attrs_classes.parts(value)
+        declared = {attrs_classes.CACHED_HASH, *dict(fields + others)}
+        others, ordered = _undeclared(value, declared) + others, attrs_classes.is_ordered(cls)
+    else:
+        fields, others = [(field_types.ROOT, field_types.root(value))], []
+    named = generics.origin(cls)
+    name = module_name(named), named.__qualname__
+    return DATACLASS, cls.__hash__ is not None, ordered, *name, fields, others
+
+
+def _model(cls: type, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create what `_serialize_model` has taken apart. Return `None` if the class does not fit."""
+    if not _has_models() or not can_encode(cls) or inspect.isabstract(cls):
+        return None
+    try:
+        if is_model(cls):
+            if generics.ARGUMENTS in others:
+                cls = generics.apply(cls, others[generics.ARGUMENTS], _find_argument)
+            return pydantic_models.create(cls, fields, others, is_argument=is_argument)
+        if attrs_classes.is_attrs(cls) and not issubclass(cls, BaseException):
+            instance = attrs_classes.create(cls, fields, others, is_argument=is_argument)
+            for name, value in others.items() if instance is not None else ():
+                _add(instance, name, value)
+            return instance
+        plain = field_types.plain_type(cls)
+        return None if plain is None else field_types.create(cls, plain, fields)
+    except Exception as error:
+        if is_argument or isinstance(error, (ValueError, TypeError, MemoryError)):
+            raise
+        # A validator may raise anything. For a `ValueError`, a client gets an `Unreadable`.
+        raise ValueError(repr(error)) from error
+
+
+def _find_argument(module: str, name: str) -> type | None:
+    found = _find(module, name)
+    return found if found is not None and can_encode(found) else None
 
 
 def _find(module: str, name: str) -> type | None:
@@ -214,11 +299,19 @@ def _fields(value: Any) -> tuple[Attributes, Attributes]:
     present = {name: getattr(value, name) for name in fields if hasattr(value, name)}
     compared = [(name, each) for name, each in present.items() if fields[name].compare]
     others = [(name, each) for name, each in present.items() if not fields[name].compare]
-    for name, each in getattr(value, "__dict__", {}).items():
-        defined = inspect.getattr_static(type(value), name, None)
-        if name not in fields and not isinstance(defined, functools.cached_property):
-            others.append((name, each))
-    return compared, others
+    return compared, others + _undeclared(value, fields)
+
+
+def _undeclared(value: Any, fields: Container[str]) -> Attributes:
+    """Return the attributes that are neither fields nor cached properties."""
+    return [
+        (name, each)
+        for name, each in getattr(value, "__dict__", {}).items()
+        if name not in fields
+        and not isinstance(
+            inspect.getattr_static(type(value), name, None), functools.cached_property
+        )
+    ]
 
 
 def _add(instance: Any, name: str, value: Any) -> None:

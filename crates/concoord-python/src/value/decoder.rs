@@ -17,8 +17,11 @@ use super::Library;
 /// month or a set of lists; the variants differ in what happens then.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decoder {
-    /// Python's exception is raised. Arguments of methods are converted so.
+    /// Python's exception is raised.
     Strict,
+    /// Like `Strict`, and models must satisfy their constraints. Arguments of methods are converted
+    /// so.
+    Checking,
     /// A stand-in takes the place of that part. The results of a client are converted so: an
     /// exception would make all items of a `Map` unreadable, and put the item back into a `Queue`.
     Lenient,

@@ -1,5 +1,5 @@
-//! Converts instances of dataclasses, named tuples and enums. `concoord._records` has the part in
-//! Python.
+//! Converts instances of dataclasses, models, named tuples and enums. `concoord._records` has the
+//! part in Python.
 
 use concoord_protocol::value::{Instance, InstanceKind, Value};
 use pyo3::exceptions::PyValueError;
@@ -15,7 +15,7 @@ pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
 type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 
 impl<'py> Encoder<'py> {
-    /// Writes a dataclass, named tuple or enum member. Any other object has no encoding.
+    /// Writes a dataclass, model, named tuple or enum member. Any other object has no encoding.
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let records = object.py().import("concoord._records")?;
         let parts = records.call_method1("serialize", (object,))?.extract::<Option<Parts<'_>>>()?;
@@ -58,8 +58,9 @@ impl Decoder {
         let Instance { kind, hashable, ordered, module, name, fields, uncompared } = instance;
         let kind = InstanceKind::ALL.iter().position(|each| each == kind);
         let fields = self.attributes(py, fields)?;
-        let parts =
-            (kind, hashable, ordered, module, name, fields, self.attributes(py, uncompared)?);
+        let uncompared = self.attributes(py, uncompared)?;
+        let is_argument = self == Self::Checking;
+        let parts = (kind, hashable, ordered, module, name, fields, uncompared, is_argument);
         py.import("concoord._records")?.call_method1("deserialize", parts)
     }
 

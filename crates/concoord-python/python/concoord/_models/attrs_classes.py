@@ -1,0 +1,91 @@
+"""Takes instances of attrs classes apart, and creates them."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from concoord._host.fields import fields_of
+from concoord._models import BUILT, Attributes, Values
+
+CACHED_HASH = "_attrs_cached_hash"
+
+
+def is_attrs(cls: type) -> bool:
+    """Return whether attrs has defined the fields of a class."""
+    return hasattr(cls, "__attrs_attrs__")
+
+
+def is_ordered(cls: Any) -> bool:
+    """Return whether `<` orders instances as tuples of their compared fields."""
+    code = getattr(cls.__lt__, "__code__", None)
+    if code is None or code.co_filename != sys.modules["attr._make"].__file__:
+        return False
+    compared = [field for field in cls.__attrs_attrs__ if field.eq]
+    # Fields that `<` ignores may come last, where they only break ties.
+    flags = [field.order for field in compared]
+    return flags == sorted(flags, reverse=True) and not any(it.order_key for it in compared)
+
+
+def parts(value: Any) -> tuple[Attributes, Attributes]:
+    """Return the fields by which an instance compares, and the other fields."""
+    compared: Attributes = []
+    others: Attributes = []
+    for field in type(value).__attrs_attrs__:
+        if hasattr(value, field.name):
+            (compared if field.eq else others).append((field.name, getattr(value, field.name)))
+    return compared, [*others, (BUILT, [])]
+
+
+def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create an instance, or return `None` if the class has other fields.
+
+    Remove from `others` what the instance has got.
+    """
+    declared = {field.name: field for field in cls.__attrs_attrs__}
+    values = {**fields, **{name: others.pop(name) for name in declared if name in others}}
+    if others.pop(BUILT, None) is None:
+        return _from_input(cls, declared, values)
+    defaults = fields_of(cls) or {}
+    missing = [name for name in declared if name not in values]
+    required = [name for name in missing if declared[name].init and defaults[name] is None]
+    unknown = [name for name in values if name not in declared]
+    if required or unknown:
+        if not is_argument:
+            return None
+        problem = f"needs the field {required[0]!r}" if required else f"lacks {unknown[0]!r:.200}"
+        message = f"the class {cls.__qualname__} of the replica {problem}"
+        raise TypeError(message)
+    instance = object.__new__(cls)
+    # The `__setattr__` of the class may convert the value, or refuse it.
+    for name, value in values.items():
+        object.__setattr__(instance, name, value)
+    for name in missing:
+        if (default := defaults[name]) is not None:
+            object.__setattr__(instance, name, default(instance))
+    if CACHED_HASH in getattr(getattr(cls.__hash__, "__code__", None), "co_names", ()):
+        object.__setattr__(instance, CACHED_HASH, None)
+    others.pop(CACHED_HASH, None)
+    if is_argument:
+        check(instance)
+    return instance
+
+
+def check(instance: Any) -> None:
+    """Run the validators of an instance. Those of attrs only raise, and change no value."""
+    for field in type(instance).__attrs_attrs__:
+        if field.validator is not None and hasattr(instance, field.name):
+            field.validator(instance, field, getattr(instance, field.name))
+
+
+def _from_input(cls: Any, declared: Values, values: Values) -> Any:
+    """Run the `__init__` that attrs has written, with its converters and validators."""
+    arguments = {}
+    for name, value in values.items():
+        if name not in declared:
+            arguments[name] = value
+        elif declared[name].init:
+            arguments[getattr(declared[name], "alias", None) or name.lstrip("_")] = value
+    instance = object.__new__(cls)
+    vars(cls).get("__attrs_init__", cls.__init__)(instance, **arguments)
+    return instance

@@ -1,0 +1,151 @@
+"""Takes pydantic models apart, and creates them."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from typing import Any
+
+from concoord._host.fields import fields_of, is_model
+from concoord._models import BUILT, Attributes, Values, checks, generics
+
+_MISSING = object()
+
+
+def parts(model: Any) -> tuple[Attributes, Attributes]:
+    """Return the fields and extras of a model, and what else makes up the instance."""
+    cls: Any = type(model)
+    fields = [*_fields(model).items(), *(model.__pydantic_extra__ or {}).items()]
+    others = list((model.__pydantic_private__ or {}).items())
+    if (arguments := generics.describe(cls)) is not None:
+        others.append((generics.ARGUMENTS, arguments))
+    given = model.__pydantic_fields_set__
+    return fields, [*others, (BUILT, [name for name, _ in fields if name not in given])]
+
+
+def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create a model, or return `None` if the class has other fields."""
+    if BUILT not in others:
+        return _from_input(cls, fields, is_argument=is_argument)
+    if not cls.__pydantic_complete__:
+        checks.core_schema(cls)
+    declared, policy = cls.model_fields, cls.model_config.get("extra")
+    extra = {name: value for name, value in fields.items() if name not in declared}
+    model, values = _empty(cls), {}
+    for name, field in declared.items():
+        if name in fields:
+            values[name] = fields[name]
+        elif not field.is_required():
+            values[name] = _default(field, values)
+    vars(model).update(values)
+    given = [name for name in fields if name in declared or policy == "allow"]
+    object.__setattr__(model, "__pydantic_fields_set__", set(given).difference(others[BUILT]))
+    if not cls.__pydantic_root_model__:
+        object.__setattr__(model, "__pydantic_extra__", extra if policy == "allow" else None)
+    if not cls.__pydantic_root_model__ or cls.__private_attributes__:
+        object.__setattr__(model, "__pydantic_private__", _private(cls, others))
+    if is_argument and checks.is_checked(cls):
+        checks.check(model, {**values, **extra})
+    fits = len(values) == len(declared) and not (extra and policy == "forbid")
+    return model if fits else None
+
+
+def check(model: Any) -> None:
+    """Raise `ValidationError` if a worker would refuse a model as an argument."""
+    if checks.is_checked(type(model)):
+        checks.check(model, {**_fields(model), **(model.__pydantic_extra__ or {})})
+
+
+def is_dataclass(cls: type) -> bool:
+    """Return whether pydantic validates a dataclass."""
+    return "__pydantic_validator__" in vars(cls)
+
+
+def valid_dataclass(cls: Any, instance: Any, sent: Values) -> Any:
+    """Return a valid instance for an argument. `instance` is `None` if it has unknown fields.
+
+    Dataclasses of pydantic keep the encoding of release 2.0, without `BUILT`. So their fields count
+    as input only if they fail the check.
+    """
+    if not checks.is_checked(cls):
+        return instance
+    defaults = fields_of(cls) or {}
+    if instance is not None:
+        values = {name: sent[name] for name in defaults if name in sent}
+        for name, default in defaults.items():
+            if name not in sent and default is not None:
+                values[name] = default(instance)
+                object.__setattr__(instance, name, values[name])
+        with contextlib.suppress(sys.modules["pydantic_core"].ValidationError):
+            checks.check(instance, values)
+            return instance
+    return _from_input(cls, sent, is_argument=True)
+
+
+def _fields(model: Any) -> Values:
+    stored, fields = vars(model), {}
+    for name in type(model).model_fields:
+        # SQLAlchemy loads a column when it is read.
+        value = stored[name] if name in stored else getattr(model, name, _MISSING)
+        if value is not _MISSING:
+            fields[name] = value
+    return fields
+
+
+def _empty(cls: Any) -> Any:
+    # A table of SQLModel needs the state that its `__init__` adds, and validates nothing there.
+    return cls() if hasattr(cls, "_sa_class_manager") else object.__new__(cls)
+
+
+def _default(field: Any, values: Values) -> Any:
+    if getattr(field, "default_factory_takes_validated_data", False):
+        return field.default_factory(dict(values))
+    return field.get_default(call_default_factory=True)
+
+
+def _private(cls: Any, others: Values) -> Values | None:
+    """Return the private attributes: those that were sent, and the defaults of the rest."""
+    private = {}
+    for name, attribute in cls.__private_attributes__.items():
+        if name in others:
+            private[name] = others[name]
+        else:
+            factory = attribute.default_factory
+            default = attribute.get_default() if factory is None else factory()
+            if default is not sys.modules["pydantic_core"].PydanticUndefined:
+                private[name] = default
+    return private if cls.__private_attributes__ else None
+
+
+def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
+    """Validate input, in which a field may have its name or its alias."""
+    hazards = checks.hazards(cls)
+    hazard = hazards.anywhere or (hazards.on_replicas if is_argument else None)
+    if hazard is not None:
+        message = (
+            f"{cls.__qualname__} contains {hazard}, whose validation depends on the host: use "
+            "another type, or create the instance in a Python client"
+        )
+        raise TypeError(message)
+    if getattr(cls, "__pydantic_root_model__", False) and fields.keys() == {"root"}:
+        return cls.model_validate(fields["root"])
+    if not is_model(cls):
+        data = _by_alias(cls.__pydantic_fields__, cls.__pydantic_config__, fields)
+        return cls.__pydantic_validator__.validate_python(data, strict=False)
+    return cls.model_validate(_by_alias(cls.model_fields, cls.model_config, fields))
+
+
+def _by_alias(declared: Values, config: Values, fields: Values) -> Values:
+    """Return the fields under the keys by which pydantic looks for them."""
+    if config.get("validate_by_alias") is False:
+        return fields
+    data: dict[Any, Any] = {}
+    for name, value in fields.items():
+        alias = getattr(declared.get(name), "validation_alias", None) or name
+        alias = getattr(alias, "choices", [alias])[0]
+        *outer, last = getattr(alias, "path", [alias])
+        place = data
+        for key in outer:
+            place = place.setdefault(key, {})
+        place[last] = value
+    return data

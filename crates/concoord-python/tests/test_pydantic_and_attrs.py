@@ -1,0 +1,319 @@
+"""Pydantic models and attrs classes as arguments, results and items."""
+
+from __future__ import annotations
+
+import collections
+import copy
+import datetime
+import pathlib
+import subprocess
+import sys
+from decimal import Decimal
+from typing import Annotated, Any
+
+import attrs
+import pydantic
+import pytest
+from catalog import (
+    Closed,
+    Dog,
+    Entry,
+    Even,
+    Hashed,
+    Item,
+    Login,
+    Loose,
+    Meeting,
+    Open,
+    Order,
+    Page,
+    Parcel,
+    Person,
+    Plugin,
+    Shop,
+    Site,
+    Size,
+    Sku,
+    Slot,
+    Tags,
+)
+
+import concoord
+from concoord import _records, standin
+from concoord._concoord import decode, encode
+from concoord._host import version
+from concoord.proxy import Map, PriorityQueue, Queue
+from concoord.testing import Cluster
+
+PEN = Item(name="pen", price=Decimal("1.50"), size=Size.LARGE)
+ORDER = Order(at="2026-01-31T10:00:00Z", items=[PEN], parent=Order())
+VALUES = [
+    PEN,
+    ORDER,
+    Page[Item](items=[PEN]),
+    Page[Page[int] | None](items=[None, Page[int](items=[1])]),
+    Page[dict[str, tuple[Size, ...]]](items=[]),
+    Page(items=[1]),
+    Tags(["a"]),
+    pydantic.RootModel[int](3),
+    {Sku(code="a"): 1},
+    Person(firstName="Ann", address={"city": "Oslo"}),
+    Open(type="a", more=[PEN], copy=1),
+    Login(password="abc", roles="a,b", marks=[1], settings='{"a": 1}', token="YQ=="),
+    Hashed(pin="1234"),
+    Site(url="https://example.org/a", key="abc", quota="1KiB", size="l", pet=Dog()),
+    pydantic.SecretBytes(b"a"),
+    Entry(amount=1, memo="a"),
+    Parcel(grams=2, code="x", note="soon"),
+    {Slot(9)},
+    Loose([PEN]),
+]
+
+
+def raw(cls: type, others: dict[str, Any] | None = None, /, **fields: Any) -> standin.Record:
+    """Return what a client in another language sends."""
+    origin = standin.Origin(standin.DATACLASS, False, False, cls.__module__, cls.__name__)
+    return standin.Record(origin, fields, others or {})
+
+
+def built(cls: type, /, **fields: Any) -> standin.Record:
+    """Return what a Python client sends whose class has these fields."""
+    return raw(cls, {"__unset__": []}, **fields)
+
+
+def problems(raised: pytest.ExceptionInfo[pydantic.ValidationError]) -> list[tuple[str, Any]]:
+    return [(each["type"], each["loc"]) for each in raised.value.errors()]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, Shop) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shop(cluster: Cluster, request: pytest.FixtureRequest):
+    with concoord.proxy_for(Shop)(cluster.address, name=request.node.name) as proxy:
+        yield proxy
+
+
+@pytest.mark.parametrize("value", VALUES, ids=lambda it: type(it).__name__)
+def test_value_is_not_changed_by_being_sent(shop: Any, value: Any) -> None:
+    name, back = shop.echo(value)
+    assert (name, type(back)) == (type(value).__name__, type(value))
+    assert back == value
+    assert encode(back) == encode(value)
+
+
+def test_model_has_the_encoding_of_a_dataclass(monkeypatch: pytest.MonkeyPatch) -> None:
+    encoded = [encode(value) for value in VALUES]
+    with monkeypatch.context() as patch:
+        patch.delitem(sys.modules, "catalog")
+        stand_ins = [decode(each) for each in encoded]
+    pen = stand_ins[0]
+    assert (pen.__concoord_class__, pen.name, pen.count) == ("catalog.Item", "pen", 1)
+    assert [encode(each) for each in stand_ins] == encoded
+
+
+def test_model_keeps_which_fields_were_set(shop: Any) -> None:
+    _, back = shop.echo(Order(limit=100, items=[Item(name="a", count=1)]))
+    assert back.model_dump(exclude_unset=True) == {
+        "limit": 100,
+        "items": [{"name": "a", "count": 1, "total": 0}],
+    }
+    assert shop.echo(raw(Item, name="a"))[1].model_fields_set == {"name"}
+
+
+def test_computed_field_is_computed_again(shop: Any) -> None:
+    item = Item(name="a", price=2)
+    assert item.total == 2
+    item.count = 3
+    assert shop.echo(item)[1].total == 6
+
+
+def test_generic_model_with_an_argument_that_has_no_name_arrives_as_its_origin(shop: Any) -> None:
+    page = Page[Annotated[int, pydantic.Field(gt=0)]](items=[1])
+    assert shop.echo(page) == ("Page", page)
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (Item.model_construct(name="a", count=0), ("greater_than", ("count",))),
+        (Item.model_construct(name="a", count="1"), ("int_type", ("count",))),
+        (Item.model_construct(), ("missing", ("name",))),
+        ([{"a": PEN.model_copy(update={"name": ""})}], ("string_too_short", ("name",))),
+        (Order.model_construct(items=[{"name": "a"}]), ("is_instance_of", ("items", 0))),
+        (Order.model_construct(items=[PEN], limit=0), ("value_error", ())),
+        (Page[int].model_construct(items=["a"]), ("int_type", ("items", 0))),
+        (Tags.model_construct(["too long"]), ("string_too_long", (0,))),
+        (Login.model_construct(password="a", roles=[]), ("string_too_short", ("password",))),
+        (Even.model_construct(number=1), ("odd", ("number",))),
+        (built(Closed, name="a", more=1), ("extra_forbidden", ("more",))),
+        (built(Plugin, target="this"), ("callable_type", ("target",))),
+        (raw(Item, name="a", count=0), ("greater_than", ("count",))),
+        (raw(Order, items=[{"name": ""}]), ("string_too_short", ("items", 0, "name"))),
+        (raw(Site, url="ftp://a", key="abc"), ("url_scheme", ("url",))),
+        (raw(Entry, amount=0), ("greater_than", ("amount",))),
+        (raw(Entry, amount=0, more=1), ("greater_than", ("amount",))),
+    ],
+)
+def test_method_does_not_run_with_an_invalid_model(shop: Any, value: Any, expected: Any) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        shop.keep(value)
+    assert problems(raised) == [expected]
+    assert shop.all() == []
+
+
+def test_method_does_not_run_with_an_invalid_attrs_instance(shop: Any) -> None:
+    for value in [raw(Parcel, grams=0), built(Parcel, grams=0)]:
+        with pytest.raises(ValueError, match="'grams' must be > 0"):
+            shop.keep(value)
+    with pytest.raises(TypeError, match="Parcel of the replica needs the field 'grams'"):
+        shop.keep(built(Parcel))
+    with pytest.raises(TypeError, match="Parcel of the replica lacks 'more'"):
+        shop.keep(built(Parcel, grams=1, more=1))
+    assert shop.all() == []
+
+
+@pytest.mark.parametrize(
+    ("sent", "expected"),
+    [
+        (raw(Login, password="abc", roles="a,b"), Login(password="abc", roles="a,b")),
+        (raw(Person, first_name="A", city="B"), Person(firstName="A", address={"city": "B"})),
+        (raw(Person, firstName="A"), Person(firstName="A")),
+        (raw(Site, url="http://a.b", key="abc"), Site(url="http://a.b", key="abc")),
+        (raw(Tags, root=["a"]), Tags(["a"])),
+        (raw(Entry, amount="2"), Entry(amount=2)),
+        (raw(Entry, amount=2), Entry(amount=2)),
+        (raw(Parcel, grams=2, _code="x"), Parcel(grams=2, code="x")),
+    ],
+)
+def test_input_from_other_languages_is_validated_once(shop: Any, sent: Any, expected: Any) -> None:
+    assert shop.echo(sent)[1] == expected
+
+
+def test_input_is_refused_if_its_validation_depends_on_the_host(shop: Any) -> None:
+    with pytest.raises(TypeError, match="Plugin contains ImportString"):
+        shop.echo(raw(Plugin, target="this"))
+    tomorrow = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=1)
+    with pytest.raises(TypeError, match="Meeting contains a future datetime"):
+        shop.echo(raw(Meeting, at=tomorrow))
+    assert shop.echo(Meeting(at=tomorrow))[1].at == tomorrow
+
+
+def test_class_may_have_a_field_more_or_less_than_that_of_the_sender(shop: Any) -> None:
+    _, back = shop.echo(built(Item, name="a", color="red"))
+    assert (back, back.model_fields_set) == (Item(name="a"), {"name"})
+    assert shop.echo(built(Open, color="red"))[1] == Open(color="red")
+    assert shop.echo(built(Slot, hour=9))[1] == Slot(9, "a")
+    # A client that can't create the instance still gets the result.
+    for result in [built(Item, count=2), built(Closed, name="a", more=1), built(Slot, more=1)]:
+        assert decode(encode(result)) == result
+
+
+def test_field_without_an_encoding_is_named(shop: Any) -> None:
+    with pytest.raises(TypeError, match="attribute 'items', item 0: cannot encode pathlib"):
+        shop.echo(Page(items=[pathlib.Path()]))
+
+
+def test_built_in_objects_store_models(cluster: Cluster) -> None:
+    with Map(cluster.address, name="m") as kept, Queue(cluster.address, name="q") as queue:
+        kept.put(Sku(code="a"), ORDER)
+        assert kept.get(Sku(code="a", variant=0)) == ORDER
+        with pytest.raises(TypeError, match="unhashable type: 'Item'"):
+            kept.put(PEN, 1)
+        queue.put(raw(Item, name="a", count="2"))
+        assert queue.get() == Item(name="a", count=2)
+        queue.put(raw(Item, name=""))
+        assert "at least 1 character" in queue.get().reason
+    with PriorityQueue(cluster.address, name="p") as slots:
+        for hour in [11, 9, 10]:
+            slots.put(Slot(hour))
+        assert [slots.get().hour for _ in range(3)] == [9, 10, 11]
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [
+        lambda: Order(items=[{"name": "", "count": "x"}, {}], at=[]),
+        lambda: Order(items=[PEN], limit=0),
+        lambda: Order.model_validate_json("[]"),
+        lambda: Even(number=3),
+        lambda: Site(url="a", key=""),
+    ],
+)
+def test_validation_error_keeps_its_errors(fail: Any) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        fail()
+    error, back = raised.value, decode(encode(raised.value))
+    assert type(back) is pydantic.ValidationError
+    assert (back.title, back.error_count()) == (error.title, error.error_count())
+    assert repr(back.errors(include_url=False)) == repr(error.errors(include_url=False))
+    assert ("input_value" in str(back)) == ("input_value" in str(error))
+
+
+def test_validation_error_replaces_input_that_cannot_be_sent() -> None:
+    for value, expected in [(object(), "<object>"), ([0.5] * 9999, "[cut: a large list]")]:
+        with pytest.raises(pydantic.ValidationError) as raised:
+            Even(number=value)
+        assert decode(encode(raised.value)).errors()[0]["input"] == expected
+
+
+def test_client_catches_the_validation_error_of_a_method(shop: Any) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        shop.parse({"items": [{"name": "a", "count": 0}]})
+    with pytest.raises(pydantic.ValidationError) as local:
+        Order(items=[{"name": "a", "count": 0}])
+    assert raised.value.errors() == local.value.errors()
+    assert str(raised.value) == str(local.value)
+    assert "in parse" in str(raised.value.__cause__)
+    with pytest.raises(pydantic.ValidationError, match="40000 validation errors"):
+        shop.parse({"items": [{}] * 40_000})
+
+
+def test_program_without_pydantic_gets_the_errors_as_data(
+    cluster: Cluster, tmp_path: pathlib.Path
+) -> None:
+    program = """if True:
+        import sys, concoord
+        with concoord.connect(sys.argv[1]) as shop:
+            print(shop.parse({"limit": 3}).limit)
+            try:
+                shop.parse({"limit": []})
+            except ValueError as error:
+                print(error.title, error.errors[0]["loc"])
+        assert not {"pydantic", "pydantic_core", "attr"} & sys.modules.keys()
+    """
+    command = [sys.executable, "-c", program, cluster.address]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert (done.stderr, done.stdout) == ("", "3\nOrder ('limit',)\n")
+
+
+def test_worker_of_version_1_has_no_models(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        Item()
+    sent = encode([PEN, Slot(9), raised.value])
+    monkeypatch.setattr(version, "is_worker", True)
+    monkeypatch.setattr(version, "current", version.V1)
+    for value in [PEN, Slot(9), pydantic.SecretStr("a")]:
+        with pytest.raises(TypeError, match="cannot encode"):
+            encode(value)
+    kinds = [type(each).__name__ for each in decode(sent)]
+    assert kinds == ["Record", "Record", "RemoteError"]
+    assert decode(encode(raised.value)).args == ()
+    assert _records.deserialize(0, False, False, "catalog", "Entry", [("amount", 0)], [], True)
+
+
+def test_predicate_agrees_with_the_encoder() -> None:
+    @attrs.define(slots=False)
+    class Numbers(list):
+        pass
+
+    for value in [*VALUES, None, 1j, Size.SMALL, KeyError(), datetime.date.min, bytearray()]:
+        assert _records.can_encode(type(value))
+        encode(copy.copy(value))
+    for value in [object(), collections.OrderedDict(), pathlib.Path(), Numbers(), range(1)]:
+        assert not _records.can_encode(type(value))
+        with pytest.raises(TypeError, match="cannot encode"):
+            encode(value)
