@@ -53,10 +53,8 @@ def mypy(folder: Path) -> Reports:
 def pyright(folder: Path) -> Reports:
     # With `--outputjson`, it does not ask PyPI for a newer version.
     options = "--outputjson", "--pythonversion", "3.10", "--pythonpath", sys.executable
-    # The stubs describe the generated modules.
-    files = {file.stem: file.name for file in sorted(folder.glob("*.py*"))}
-    del files["shapes"]
-    checked = run(folder, "pyright", *options, *files.values())
+    files = [file.name for file in folder.glob("*.py*") if file.is_file() and file.stem != "shapes"]
+    checked = run(folder, "pyright", *options, *files)
     assert checked.returncode == 1, checked.stdout + checked.stderr
     reports: Reports = {}
     for error in json.loads(checked.stdout)["generalDiagnostics"]:

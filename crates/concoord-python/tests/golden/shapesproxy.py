@@ -1,11 +1,32 @@
 """Written by `concoord object -o shapes.Shapes --aio`. Do not edit it."""
 # fmt: off
 # ruff: noqa
+# mypy: disable-error-code="override"
+# pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
+# pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import concoord
 import concoord.aio
+
+if TYPE_CHECKING:
+    from builtins import list as list_
+    from datetime import datetime as datetime_
+    from decimal import Decimal
+    from pathlib import PurePath as Path
+    from shapes import Alias
+    from shapes import Colour
+    from shapes import Local
+    from shapes import Shapes as Shapes_
+    from typing import Any
+    from typing import Literal
+    from typing import Optional
+    from typing import Union
+    import collections.abc
+    import typing
 
 
 class Shapes(concoord.Proxy):

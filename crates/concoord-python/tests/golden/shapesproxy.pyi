@@ -2,8 +2,8 @@
 # fmt: off
 # ruff: noqa
 # mypy: disable-error-code="override"
+# pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
 # pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
-# pyright: reportSelfClsParameterName=false
 
 from builtins import list as list_
 from datetime import datetime as datetime_

@@ -1,10 +1,19 @@
 """Written by `concoord object -o tencounter.TenCounter`. Do not edit it."""
 # fmt: off
 # ruff: noqa
+# mypy: disable-error-code="override"
+# pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
+# pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import concoord
+
+if TYPE_CHECKING:
+    from typing import Any
+    import datetime
 
 
 class TenCounter(concoord.Proxy):

@@ -2,8 +2,8 @@
 # fmt: off
 # ruff: noqa
 # mypy: disable-error-code="override"
+# pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
 # pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
-# pyright: reportSelfClsParameterName=false
 
 from typing import Any
 import concoord

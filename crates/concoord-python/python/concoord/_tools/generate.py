@@ -10,6 +10,7 @@ import inspect
 import os
 import re
 import sys
+import textwrap
 from inspect import Parameter as Kind
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -31,15 +32,15 @@ BASES = {0: "Proxy", 1: "Proxy", 2: "BatchProxy", 3: "AsyncProxy"}
 AIO_PREFIX = "Async"
 """The proxy of `Account` for asyncio is `AsyncAccount`."""
 
-# Formatters and linters must leave the files as they are, or `--check` would fail.
-UNFORMATTED = "# fmt: off\n# ruff: noqa\n"
-
-# A method of the object may replace a member of the proxy, such as `close`, or have a parameter
-# `self` that is not the first.
-OVERRIDING = """\
+# Formatters and linters must leave the files as they are, or `--check` would fail. A method of the
+# object may replace a member of the proxy, such as `close`. Its later parameters may be named
+# `self`, or have the default `...`.
+PRAGMAS = """\
+# fmt: off
+# ruff: noqa
 # mypy: disable-error-code="override"
+# pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
 # pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
-# pyright: reportSelfClsParameterName=false
 """
 
 
@@ -174,8 +175,13 @@ def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
         stub_imports.add("import concurrent.futures")
 
     header = _header(interfaces, kinds)
-    module = [f"{header}\nfrom __future__ import annotations\n\n{_lines(imports)}"]
-    stub = [f"{header}{OVERRIDING}\n{_lines(stub_imports)}"]
+    # Programs that lack the class can import the module, but pyright checks it beside its stub.
+    module = [
+        f"{header}\nfrom __future__ import annotations\n\n"
+        f"from typing import TYPE_CHECKING\n\n{_lines(imports)}\n"
+        f"if TYPE_CHECKING:\n{textwrap.indent(_lines(annotations.imports), '    ')}"
+    ]
+    stub = [f"{header}\n{_lines(stub_imports)}"]
     for interface in interfaces:
         module += [class_source(interface, *style) for style in kinds.styles(stub=False)]
         for style, prefix in kinds.styles(stub=True):
@@ -191,7 +197,7 @@ def _header(interfaces: list[Interface], kinds: Kinds) -> str:
     words = [f"-o {interface.name}" for interface in interfaces]
     words += [f"-p {kinds.number}"] if kinds.has_futures else []
     words += ["--aio"] if kinds.with_aio else []
-    return f'"""Written by `concoord object {" ".join(words)}`. Do not edit it."""\n{UNFORMATTED}'
+    return f'"""Written by `concoord object {" ".join(words)}`. Do not edit it."""\n{PRAGMAS}'
 
 
 def _lines(statements: set[str]) -> str:
