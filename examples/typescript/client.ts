@@ -22,5 +22,9 @@ for (const attempt of [1, 2]) {
   console.log(`attempt ${attempt}: ${downloads}`);
 }
 
+// Read-only methods have a GET. With `plain`, dates and records arrive as their types say.
+const read = await api.GET("/v1/call/Counter/get", { params: { query: { name: "downloads", plain: true } } });
+console.log(`read: ${read.data?.result}`);
+
 // @ts-expect-error: the compiler knows that `delta` is a number.
 const mistake = () => api.POST("/v1/call/Counter/add_and_get", { body: { delta: "five" } });

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use concoord::{Client, Error, Options as ClientOptions};
-use concoord_json::{AsJson, arguments, exception_to_json, to_json};
+use concoord_json::{AsJson, AsPlainJson, arguments, exception_to_json, to_json};
+use concoord_protocol::builtin;
+use concoord_protocol::json_mark::JsonMark;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::version::Version;
 use serde_json::json;
 
 use super::cluster_classes::{dotted, interfaces};
@@ -35,23 +39,39 @@ pub(crate) struct Options {
     /// Print the result or the exception as JSON
     #[arg(long)]
     json: bool,
+    /// Print the result as plain JSON: dates as text, records as objects, and no forms with $
+    #[arg(long)]
+    plain: bool,
     /// Timeout of the call, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "60")]
     timeout: Duration,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let arguments = arguments(&options.arguments).map_err(Failure::usage)?;
+    let mut arguments = arguments(&options.arguments).map_err(Failure::usage)?;
     let connect = |class| {
         let timeout = options.timeout.min(CONNECT_TIMEOUT);
         let client_options = ClientOptions { timeout, class, name: options.name.clone() };
         Client::connect(&options.cluster.bootstrap(), client_options)
     };
     let class = options.class.as_ref().map(|name| dotted(name, || interfaces(&connect(None)?)));
-    let client = connect(class.transpose()?)?;
+    let class = class.transpose()?;
+    // Operations of the cluster take no mark, and built-in classes need none.
+    let is_operation = Operation::of(&options.method).is_some_and(|it| it != Operation::Create);
+    let is_built_in = class.as_ref().is_some_and(|class| builtin::interface(class).is_some());
+    let client = connect(class)?;
+    if !is_operation
+        && !is_built_in
+        && client.status()?.view.is_some_and(|it| it.version >= Version::V2)
+    {
+        JsonMark { is_plain: options.plain, texts: Vec::new() }.add_to(&mut arguments);
+    }
     let outcome = client.call_with(&options.method, &arguments, options.timeout, &mut || false);
     if options.json {
         match &outcome {
+            Ok(value) if options.plain => {
+                say_json_line(&format_args!("{{\"returned\":{}}}", AsPlainJson(value)))
+            }
             Ok(value) => say_json(&json!({ "returned": to_json(value) })),
             Err(Error::Raised(exception)) => {
                 say_json(&json!({ "raised": exception_to_json(exception) }))
@@ -59,7 +79,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             Err(_) => true,
         };
     } else if let Ok(value) = &outcome {
-        say_json_line(&AsJson(value));
+        say_json_line(&if options.plain {
+            AsPlainJson(value).to_string()
+        } else {
+            AsJson(value).to_string()
+        });
     }
     outcome.map(drop).map_err(Failure::from)
 }

@@ -45,7 +45,7 @@ function createForm({ path, description, requestBody }) {
   const isList = schema.type === "array";
   const parameters = Object.entries(isList ? { arguments: { description: "[1, 2]" } } : schema.properties);
   const inputs = parameters.map(([name, { description = "" }]) =>
-    element("input", { name, placeholder: description, required: !description }),
+    element("input", { name, placeholder: description, required: schema.required?.includes(name) ?? false }),
   );
   const output = element("output", {});
   const cancel = element("button", { type: "button", hidden: true }, "Cancel");
@@ -62,7 +62,7 @@ function createForm({ path, description, requestBody }) {
     event.preventDefault();
     if (!cancel.hidden) return;
     const fields = inputs.flatMap(({ name, value }, at) =>
-      value ? [`${JSON.stringify(name)}: ${toJson(value, parameters[at][1].type)}`] : [],
+      value ? [`${JSON.stringify(name)}: ${toJson(value, parameters[at][1])}`] : [],
     );
     const controller = new AbortController();
     Object.assign(cancel, { hidden: false, onclick: () => controller.abort() });
@@ -79,11 +79,19 @@ function createForm({ path, description, requestBody }) {
   return element("details", {}, element("summary", {}, `${method}(${names})`), form);
 }
 
-/** An input is JSON, unless it is invalid or the parameter is a str. Then it is a text. */
-function toJson(text, type) {
+/** Returns the JSON types that a schema allows. A decimal is better sent as a text. */
+function typesOf(schema) {
+  if (schema.$ref) return typesOf(api.components.schemas[schema.$ref.split("/").pop()]);
+  if (schema.format === "decimal") return ["string"];
+  return (schema.anyOf ?? schema.oneOf)?.flatMap(typesOf) ?? [schema.type].flat();
+}
+
+/** An input is JSON, unless it is invalid or the parameter takes only texts. Then it is a text. */
+function toJson(text, schema) {
+  const types = typesOf(schema);
   try {
-    JSON.parse(text);
-    return type === "string" ? JSON.stringify(text) : text;
+    if (JSON.parse(text) === null && types.includes("null")) return text;
+    return types.every((type) => type === "string" || type === "null") ? JSON.stringify(text) : text;
   } catch {
     return JSON.stringify(text);
   }

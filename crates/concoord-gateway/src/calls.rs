@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Guard, ObjectName, Value};
-use concoord_json::AsJson;
+use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value};
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::interface::is_callable;
+use concoord_protocol::json_mark::JsonMark;
 use concoord_protocol::operation::Operation;
 use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::problem::{Problem, ProblemKind};
-use crate::request::{header, parameters};
+use crate::query::{CallQuery, ResultForm, guess};
+use crate::request::header;
 use crate::sessions::SessionInUse;
 use crate::tokens::{Classes, TokenClient};
 
@@ -24,6 +25,7 @@ pub(crate) struct HttpCall {
     options: CallOptions,
     method: String,
     arguments: Arguments,
+    form: ResultForm,
     idempotency_key: Option<String>,
     /// Whether the call acquires or releases something that belongs to its session.
     needs_session: bool,
@@ -40,24 +42,30 @@ impl HttpCall {
         (class, method): (&str, &str),
     ) -> Result<Self, Problem> {
         let interface = classes.find(class)?;
-        let [name, args, guard] = parameters(head, ["name", "args", "guard"])?;
         if !is_callable(method) && method != Operation::Create.method() {
             return Err(ProblemKind::NotFound.with(format!("{method:?} is not a public method")));
         }
+        let read = if body.is_none() { Some(read_only(interface, method)?) } else { None };
+        let CallQuery { name, args, guard, form, texts } = CallQuery::parse(head, read)?;
         let (text, memory) = match (body, args) {
             (Some((text, memory)), None) => (text, Some(memory)),
-            (None, args) if interface.is_read_only(method) => (args.unwrap_or_default(), None),
-            (None, _) => {
-                let text = format!("{class} has no read-only method {method:?}: use POST");
-                return Err(ProblemKind::BadRequest.with(text));
-            }
+            (None, args) => (args.unwrap_or_default(), None),
             (Some(_), Some(_)) => {
                 return Err(ProblemKind::BadRequest.with("a POST has its arguments in the body"));
             }
         };
         let text = if text.trim().is_empty() { "[]" } else { &text };
-        let arguments =
+        let mut arguments =
             concoord_json::arguments(text).map_err(|it| ProblemKind::BadRequest.with(it))?;
+        for (name, texts) in &texts {
+            if arguments.keyword.iter().any(|(given, _)| given == name) {
+                return Err(ProblemKind::BadRequest.with(format!("{name} is in args, too")));
+            }
+            arguments.keyword.extend(read.map(|read| (name.clone(), guess(read, name, texts))));
+        }
+        if classes.converts_json(interface) {
+            JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
+        }
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };
         Ok(Self {
             needs_session: builtin::declarations()
@@ -70,6 +78,7 @@ impl HttpCall {
             },
             method: method.into(),
             arguments,
+            form,
             idempotency_key: header(head, "Idempotency-Key")?.map(str::to_owned),
             _memory: memory,
         })
@@ -92,6 +101,7 @@ impl HttpCall {
         // The caller is part of what an idempotency key identifies. So a retry in another session is
         // refused: the stored result may claim a lock that the first session has lost.
         self.options.thread = session.as_ref().map(SessionInUse::caller);
+        let form = self.form;
         let result = match self.idempotency_key.take() {
             // If the HTTP client disconnects, this cancels a call that waits at its object.
             None => client.call_as(&self.options, &self.method, &self.arguments, limit).await,
@@ -108,7 +118,21 @@ impl HttpCall {
         if let Some(session) = &session {
             session.check().await?;
         }
-        Ok(format!("{{\"result\":{}}}\n", AsJson(&result?)))
+        Ok(format!("{{\"result\":{}}}\n", form.write(&result?)))
+    }
+}
+
+/// Returns the method that a `GET` names.
+fn read_only<'a>(interface: &'a Interface, name: &str) -> Result<&'a Method, Problem> {
+    let class = interface.class_name();
+    match interface.method(name) {
+        Some(method) if method.read_only => Ok(method),
+        None if name != Operation::Create.method() => {
+            Err(ProblemKind::NotFound.with(format!("{class} has no public method {name:?}")))
+        }
+        _ => {
+            Err(ProblemKind::NotReadOnly.with(format!("{class}.{name} is not read-only: use POST")))
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod connections;
 mod openapi;
 mod overview;
 mod problem;
+mod query;
 mod reply;
 mod request;
 mod routes;

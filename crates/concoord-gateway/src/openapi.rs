@@ -1,19 +1,39 @@
 //! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
+//!
+//! The worker provides the schemas of hosted classes. Those of other classes, and all in a cluster of
+//! version 1, come from the texts of the annotations.
 
 use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
 use concoord_protocol::interface::is_callable;
+use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use crate::tokens::Classes;
+use crate::problem::Problem;
+use crate::query::name_in_query;
+use crate::tokens::TokenClient;
 
 /// Maximum depth of an annotation that is translated. Deeper parts allow any value.
 const DEPTH_MAX: usize = 8;
 
+/// The schemas of a method.
+#[derive(Deserialize)]
+struct Schemas {
+    arguments: Json,
+    result: Json,
+    /// The arguments that are JSON in a query, too.
+    structured: Vec<String>,
+}
+
 #[expect(clippy::indexing_slicing, reason = "the fixed part has these objects")]
-pub(crate) fn document(classes: &Classes) -> Json {
+pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem> {
+    let classes = token_client.classes().await?;
+    let hosted = token_client.schemas(&classes).await?;
     let mut document: Json = include_str!("openapi.json").parse().expect("the file is JSON");
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+    for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
+        document["components"]["schemas"][name] = schema.clone();
+    }
     let mut tags = Vec::new();
     for interface in classes.all() {
         let class = classes.name_of(interface);
@@ -25,14 +45,24 @@ pub(crate) fn document(classes: &Classes) -> Json {
         }));
         for method in interface.methods.iter().filter(|method| is_callable(&method.name)) {
             let path = format!("/v1/call/{class}/{}", method.name);
-            document["paths"][&path]["post"] = operation(class, interface, method);
+            let schemas = Schemas::deserialize(&hosted["classes"][&interface.class][&method.name]);
+            let schemas = schemas.unwrap_or_else(|_| Schemas {
+                arguments: arguments(&method.parameters),
+                result: schema(&method.returns, 0),
+                structured: Vec::new(),
+            });
+            let post = operation(class, interface, method, &schemas);
+            document["paths"][&path]["post"] = post.clone();
+            if method.read_only {
+                document["paths"][&path]["get"] = read(post, &schemas);
+            }
         }
     }
     document["tags"] = tags.into();
-    document
+    Ok(document)
 }
 
-fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
+fn operation(class: &str, interface: &Interface, method: &Method, schemas: &Schemas) -> Json {
     let declaration = builtin::declarations().get(&interface.class);
     let rule = declaration.map(|it| it.session_rule(&method.name));
     let role = declaration.and_then(|it| it.role(&method.name));
@@ -42,12 +72,11 @@ fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
     let result = if let Some(Role::Acquires { .. }) = role {
         json!({ "type": ["integer", "boolean"], "description": "The fencing token, or false." })
     } else {
-        schema(&method.returns, 0)
+        schemas.result.clone()
     };
     let reply =
         json!({ "type": "object", "required": ["result"], "properties": { "result": result } });
-    let parameters = ["name", "guard", "idempotencyKey", session]
-        .map(|name| json!({ "$ref": format!("#/components/parameters/{name}") }));
+    let parameters = ["name", "guard", "plain", "idempotencyKey", session].map(parameter);
     json!({
         "operationId": format!("{}_{}", class.replace('.', "_"), method.name),
         "tags": [class],
@@ -56,7 +85,7 @@ fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
         "parameters": parameters,
         "requestBody": {
             "required": method.parameters.iter().any(is_required),
-            "content": { "application/json": { "schema": arguments(&method.parameters) } },
+            "content": { "application/json": { "schema": schemas.arguments } },
         },
         "responses": {
             "200": {
@@ -66,6 +95,34 @@ fn operation(class: &str, interface: &Interface, method: &Method) -> Json {
             "default": { "$ref": "#/components/responses/problem" },
         },
     })
+}
+
+/// Turns the `POST` of a read-only method into its `GET`.
+#[expect(clippy::indexing_slicing, reason = "these are objects, and a missing key gives null")]
+fn read(mut post: Json, schemas: &Schemas) -> Json {
+    let mut parameters = Vec::from(["name", "guard", "plain", "session"].map(parameter));
+    let arguments = &schemas.arguments;
+    for (name, schema) in arguments["properties"].as_object().into_iter().flatten() {
+        let required = arguments["required"].as_array().is_some_and(|it| it.contains(&json!(name)));
+        let mut each = json!({ "name": name_in_query(name), "in": "query", "required": required });
+        if schemas.structured.contains(name) {
+            each["content"] = json!({ "application/json": { "schema": schema } });
+        } else {
+            each["schema"] = schema.clone();
+        }
+        parameters.push(each);
+    }
+    if arguments["additionalProperties"] != false {
+        parameters.push(parameter("args"));
+    }
+    post["operationId"] = format!("read.{}", post["operationId"].as_str().unwrap_or("")).into();
+    post["parameters"] = parameters.into();
+    post.as_object_mut().and_then(|fields| fields.shift_remove("requestBody"));
+    post
+}
+
+fn parameter(name: &str) -> Json {
+    json!({ "$ref": format!("#/components/parameters/{name}") })
 }
 
 /// Returns the schema of the arguments: an object, unless some can only be passed by position.

@@ -10,17 +10,29 @@ pub(crate) fn parameters<const N: usize>(
     head: &Parts,
     names: [&str; N],
 ) -> Result<[Option<String>; N], Problem> {
+    parameters_and(head, names, |_, _| false)
+}
+
+/// As [`parameters`]. `accept` gets each other parameter with its value, and may take it.
+pub(crate) fn parameters_and<const N: usize>(
+    head: &Parts,
+    names: [&str; N],
+    mut accept: impl FnMut(&str, &str) -> bool,
+) -> Result<[Option<String>; N], Problem> {
     let mut values = [const { None }; N];
     for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
-        let known = names.iter().zip(&mut values).find(|(known, _)| **known == name);
-        let Some((_, slot @ None)) = known else {
-            let text = format!("the parameter {name:?} is repeated, or is not one of {names:?}");
-            return Err(ProblemKind::BadRequest.with(text));
-        };
         if value.contains(char::REPLACEMENT_CHARACTER) {
             return Err(ProblemKind::BadRequest.with(format!("{name} is not UTF-8")));
         }
-        *slot = Some(value.into_owned());
+        match names.iter().zip(&mut values).find(|(known, _)| **known == name) {
+            Some((_, slot @ None)) => *slot = Some(value.into_owned()),
+            None if accept(&name, &value) => {}
+            _ => {
+                let text =
+                    format!("the parameter {name:?} is repeated, or is not one of {names:?}");
+                return Err(ProblemKind::BadRequest.with(text));
+            }
+        }
     }
     Ok(values)
 }

@@ -134,7 +134,7 @@ impl Gateway {
             ("GET", ["status"]) => {
                 overview::status(token_client, self.faults(token_client).is_some()).await?
             }
-            ("GET", ["openapi.json"]) => openapi::document(&token_client.classes().await?),
+            ("GET", ["openapi.json"]) => openapi::document(token_client).await?,
             ("POST", ["members", address, "kill"]) => {
                 self.inject(token_client, address, ReplicaFault::Kill)?
             }

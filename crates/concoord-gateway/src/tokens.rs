@@ -7,13 +7,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
-use concoord::{Arguments, Bootstrap, Interface, Options};
+use concoord::{Arguments, Bootstrap, Interface, Options, Value};
 use concoord_auth::{TOKEN_BYTES_MAX, Token};
+use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 use hyper::http::request::Parts;
+use serde_json::Value as Json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -60,7 +63,11 @@ pub(crate) struct TokenClient {
 
 /// The interfaces of all classes of the cluster.
 #[derive(Clone)]
-pub(crate) struct Classes(Rc<Interfaces>);
+pub(crate) struct Classes {
+    interfaces: Rc<Interfaces>,
+    /// The cluster version is at least this one.
+    version: Version,
+}
 
 impl Tokens {
     pub(crate) fn new(bootstrap: Bootstrap) -> Self {
@@ -149,8 +156,23 @@ impl TokenClient {
         if classes.find(name).is_ok() { Ok(classes) } else { self.read_classes().await }
     }
 
+    /// Returns the result of [`Operation::GetSchemas`]; null if the cluster has none.
+    pub(crate) async fn schemas(&self, classes: &Classes) -> Result<Json, Problem> {
+        if classes.version < Version::V2 {
+            return Ok(Json::Null);
+        }
+        let text = self.client.call(Operation::GetSchemas.method(), &Arguments::default()).await;
+        let Value::Str(text) = text.map_err(unavailable)? else { return Ok(Json::Null) };
+        text.parse().map_err(|_| ProblemKind::Unavailable.with("the schemas can't be decoded"))
+    }
+
     async fn read_classes(&self) -> Result<Classes, Problem> {
-        let classes = Classes::read(&self.client).await?;
+        let mut classes = Classes::read(&self.client).await?;
+        classes.version = self.hosted.borrow().as_ref().map_or(Version::V1, |(_, it)| it.version);
+        if classes.version < Version::V2 {
+            let view = self.client.status().await.map_err(unavailable)?.view;
+            classes.version = view.map_or(Version::V1, |view| view.version);
+        }
         self.hosted.replace(Some((Instant::now(), classes.clone())));
         Ok(classes)
     }
@@ -165,17 +187,22 @@ impl Classes {
             .map_err(unavailable)?;
         let interfaces = Interfaces::from_value(&value)
             .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
-        Ok(Self(interfaces.into()))
+        Ok(Self { interfaces: interfaces.into(), version: Version::V1 })
     }
 
     /// Returns all classes, the hosted ones first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Interface> {
-        self.0.all()
+        self.interfaces.all()
+    }
+
+    /// Whether calls of this class get the [mark for JSON](concoord_protocol::json_mark).
+    pub(crate) fn converts_json(&self, interface: &Interface) -> bool {
+        self.version >= Version::V2 && builtin::interface(&interface.class).is_none()
     }
 
     /// Finds a class by a present or former name, with or without the module.
     pub(crate) fn find(&self, name: &str) -> Result<&Interface, Problem> {
-        self.0.find(name, Prefer::First).map_err(|error| ProblemKind::NotFound.with(error))
+        self.interfaces.find(name, Prefer::First).map_err(|error| ProblemKind::NotFound.with(error))
     }
 
     /// Returns the shortest name under which [`Classes::find`] finds this class.

@@ -8,6 +8,7 @@
 //! have stored it so, and the client expects it back so. The replicas decide which are equal.
 
 mod output;
+mod plain;
 
 use std::str::FromStr;
 
@@ -20,6 +21,7 @@ use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value as Json};
 
 pub use self::output::{AsJson, exception_to_json, to_json};
+pub use self::plain::AsPlainJson;
 
 /// Names of the instance kinds in JSON.
 const KINDS: [(&str, InstanceKind); 4] = [

@@ -135,7 +135,7 @@ fn is_object(pairs: &[(Value, Value)]) -> bool {
     pairs.iter().all(|(key, _)| matches!(key, Value::Str(key) if seen.insert(key)))
 }
 
-fn uuid(bytes: &[u8; 16]) -> String {
+pub(super) fn uuid(bytes: &[u8; 16]) -> String {
     let mut text = hex::encode(bytes);
     for at in [20, 16, 12, 8] {
         text.insert(at, '-');

@@ -11,6 +11,7 @@ pub mod code;
 pub mod error;
 pub mod fingerprint;
 pub mod interface;
+pub mod json_mark;
 pub mod limits;
 pub mod message;
 pub mod operation;

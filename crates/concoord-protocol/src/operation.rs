@@ -43,10 +43,13 @@ pub enum Operation {
     /// Changes the quotas, with [these arguments](crate::quota::ChosenQuotas::to_arguments). A
     /// cluster of version 1 has no such operation.
     SetQuotas,
+    /// Returns the JSON schemas of the hosted methods as a text, or None without hosted classes. The
+    /// worker derives them from the annotations. A cluster of version 1 has none, or refuses this.
+    GetSchemas,
 }
 
 impl Operation {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -60,6 +63,7 @@ impl Operation {
         Self::Revoke,
         Self::Upgrade,
         Self::SetQuotas,
+        Self::GetSchemas,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -88,6 +92,7 @@ impl Operation {
             Self::Revoke => "__concoordrevoke__",
             Self::Upgrade => "__concoordupgrade__",
             Self::SetQuotas => "__concoordquotas__",
+            Self::GetSchemas => "__concoordschemas__",
         }
     }
 
@@ -115,14 +120,14 @@ impl Operation {
     /// enter the log, so its [`Call::received`](crate::call::Call::received) must be empty.
     #[must_use]
     pub const fn must_bypass_log(self) -> bool {
-        matches!(self, Self::GetOutcome | Self::ListClasses)
+        matches!(self, Self::GetOutcome | Self::ListClasses | Self::GetSchemas)
     }
 
     /// Returns the kind of access that the operation needs.
     #[must_use]
     pub const fn access(self) -> Access {
         match self {
-            Self::GetInterfaces | Self::GetOutcome => Access::Public,
+            Self::GetInterfaces | Self::GetSchemas | Self::GetOutcome => Access::Public,
             Self::Watch | Self::Describe => Access::Read,
             Self::Create => Access::Write,
             Self::Remove => Access::Reset,

@@ -14,6 +14,7 @@ mod raised;
 mod unencodable;
 
 use bytes::Bytes;
+use concoord_json::AsPlainJson;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, RESULT_BYTES_MAX};
 use concoord_protocol::value::{Arguments, Collection, SizeLimit, Value};
 use concoord_protocol::version::Version;
@@ -58,6 +59,14 @@ pub(crate) fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBy
 pub(crate) fn decode<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {
     let value = Value::decode(encoded).map_err(|error| PyValueError::new_err(error.to_string()))?;
     Decoder::Strict.object(py, &value)
+}
+
+/// Returns a value as plain JSON, as the gateway writes it.
+#[pyfunction]
+#[pyo3(signature = (value, /))]
+pub(crate) fn plain_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
+    let value = Value::decode(encode(value)?.as_bytes());
+    Ok(AsPlainJson(&value.map_err(|error| PyValueError::new_err(error.to_string()))?).to_string())
 }
 
 /// Encodes the result of a hosted method.

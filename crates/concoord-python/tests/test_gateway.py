@@ -125,7 +125,7 @@ def test_invalid_request_gets_its_problem(dev: Dev, path: str, body: object, pro
 
 
 def test_get_changes_nothing(dev: Dev) -> None:
-    assert dev.ask("GET", "call/Counter/increment") == "400 bad-request"
+    assert dev.ask("GET", "call/Counter/increment") == "405 not-read-only"
 
 
 def test_watch_ends_in_the_cluster_when_its_client_disconnects(dev: Dev) -> None:
@@ -227,4 +227,4 @@ def test_generated_typescript_client_compiles_and_runs(dev: Dev, tmp_path: Path)
     environment = {**os.environ, "GATEWAY": dev.url, "TOKEN": dev.token}
     line = "npm install --no-audit --no-fund && npm start"
     output = subprocess.check_output(line, shell=True, cwd=tmp_path, env=environment, text=True)
-    assert output.endswith("attempt 1: 5\nattempt 2: 5\n")
+    assert output.endswith("attempt 1: 5\nattempt 2: 5\nread: 5\n")

@@ -1,10 +1,12 @@
 //! The way of a call that is to run: finds its class, checks its guard, its key and the quotas, and
 //! passes it to its object or carries out its operation.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
+use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
@@ -55,11 +57,12 @@ pub(super) fn run(
         // The log contains a read if that acknowledges replies. It must not create its object.
         Target::Method(class) if !call.received.is_empty() && target.is_read_only(&call.method) => {
             let limit = version1::logged_result_limit(at.state.view.version);
+            let call = unmarked(at.state, &call);
             at.finish(call.id(), objects.read(at.state, class.name(), &call, limit));
         }
-        Target::Method(class) => objects.call(at, class.name(), &call),
+        Target::Method(class) => objects.call(at, class.name(), &unmarked(at.state, &call)),
         Target::Operation(Operation::Create, Some(class)) => {
-            objects.create(at, class.name(), &call);
+            objects.create(at, class.name(), &unmarked(at.state, &call));
         }
         Target::Operation(operation, class) => {
             let arguments = match Arguments::decode(&call.arguments) {
@@ -105,7 +108,9 @@ pub(super) fn read(
     Some(match target {
         Err(refusal) => Outcome::Refused(refusal),
         Ok(Target::Method(class)) if class.is_hosted() => return None,
-        Ok(Target::Method(class)) => objects.read(state, class.name(), call, limit),
+        Ok(Target::Method(class)) => {
+            objects.read(state, class.name(), &unmarked(state, call), limit)
+        }
         Ok(Target::Operation(operation, class)) => match Arguments::decode(&call.arguments) {
             Ok(_) if needs_worker(state, operation, class) => return None,
             Ok(arguments) => {
@@ -139,10 +144,21 @@ fn admit<'a>(
     // Look for the key before the guard and the quotas are checked: the first call may have run
     // while they allowed it.
     let client = state.client_name(call).to_owned();
+    // A retry may pass a gateway that does not mark it.
+    let call = &unmarked(state, call);
     state.idempotency_keys.check(&client, key, call, catalog).map_err(Outcome::Refused)?;
     let target = check(state)?;
     state.idempotency_keys.record(&client, key, call, catalog, state.clock_ms);
     Ok(target)
+}
+
+/// Returns a call without its [mark for JSON](concoord_protocol::json_mark), which concerns only the
+/// worker.
+fn unmarked<'a>(state: &State, call: &'a Call) -> Cow<'a, Call> {
+    match without_mark(&call.arguments).filter(|_| !version1::ignores_json_mark(state)) {
+        Some(arguments) => Cow::Owned(Call { arguments, ..call.clone() }),
+        None => Cow::Borrowed(call),
+    }
 }
 
 fn check_guard(state: &State, objects: &Objects, call: &Call) -> Result<(), Refusal> {
@@ -205,7 +221,7 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     }
     at.state.step += 1;
     if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
-        watch_calls::notify_call(at, object, &call);
+        watch_calls::notify_call(at, object, &unmarked(at.state, &call));
     }
     if let Err(refusal) = version1::add_hosted_name(at.state, class.name(), &call.object.name) {
         return at.refuse(id, refusal);
@@ -222,7 +238,10 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
 
 /// Whether an operation depends on which hosted objects exist. Only the worker knows that.
 fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_>>) -> bool {
-    let concerns_hosted = if matches!(operation, Operation::ListObjects | Operation::ListClasses) {
+    let concerns_hosted = if matches!(
+        operation,
+        Operation::ListObjects | Operation::ListClasses | Operation::GetSchemas
+    ) {
         !state.catalog.code.interfaces.is_empty()
     } else {
         matches!(operation, Operation::Remove | Operation::Describe)
@@ -258,6 +277,9 @@ fn host_operation(
 pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> HostedStep {
     let name = &call.object;
     let query = Operation::of(&call.method).map(|operation| {
+        if operation == Operation::GetSchemas {
+            return Query::Schemas;
+        }
         if operation == Operation::ListClasses {
             return Query::Classes(queries::classes(state, objects.classes()));
         }
@@ -347,6 +369,7 @@ fn query(
         (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes()).to_value()),
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
+        (Operation::GetSchemas, _) => Ok(Value::None),
         (other, _) => unreachable!("{other:?} is no query"),
     }
 }

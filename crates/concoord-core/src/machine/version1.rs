@@ -134,6 +134,11 @@ pub(super) fn watches_anything(state: &State) -> bool {
     !state.has_store()
 }
 
+/// Whether the [mark for JSON](concoord_protocol::json_mark) is an argument like any other.
+pub(super) fn ignores_json_mark(state: &State) -> bool {
+    !state.has_store()
+}
+
 /// Returns the limit for results of calls in the log. Their error has the exact size.
 pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
     if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }

@@ -189,6 +189,8 @@ pub enum Query {
     Names(Vec<Listed>, usize),
     /// This list, with the numbers of hosted objects.
     Classes(ClassList),
+    /// The result of [`Operation::GetSchemas`].
+    Schemas,
 }
 
 /// A part of a list of names.
@@ -252,7 +254,7 @@ impl HostedStep {
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
                 Query::Describe(..) => Some(&mut call.object),
-                Query::Names(..) | Query::Classes(_) => None,
+                Query::Names(..) | Query::Classes(_) | Query::Schemas => None,
             },
             Self::RemoveClass(_)
             | Self::EndSession(_)

@@ -42,6 +42,9 @@ OPEN_FILES_FOLDER: Final[str]
 BUILTIN_CLASSES: Final[list[str]]
 """The dotted names of the built-in classes."""
 
+JSON_MARK: Final[str]
+"""The keyword argument that marks the arguments of a call as JSON."""
+
 SPECIAL_METHODS: Final[tuple[str, ...]]
 """The special methods that clients may call if the class defines them."""
 
@@ -274,6 +277,9 @@ def run(arguments: list[str], python: str, /) -> int:
 
 def encode(value: Any, /) -> bytes:
     """Encode a value as CBOR, as in messages."""
+
+def plain_json(value: Any, /) -> str:
+    """Return a value as plain JSON, as the gateway writes it."""
 
 def decode(encoded: bytes, /) -> Any:
     """Decode what `encode` returned."""

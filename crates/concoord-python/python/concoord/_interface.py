@@ -154,21 +154,32 @@ def parse_interface(interface: tuple[str, str, list[Any]]) -> Interface:
     )
 
 
-def _method(cls: type, name: str, attribute: Any) -> Method:
+def parameters_of(cls: type, name: str, attribute: Any) -> tuple[list[Kind], Any]:
+    """Return the parameters of a method that clients see, and its return annotation."""
     function = attribute.__func__ if isinstance(attribute, staticmethod) else attribute
     signature = _signature(cls if name == INIT else function)
     parameters = list(signature.parameters.values())
     if name != INIT and function is attribute:
         parameters = parameters[1:]
-    parameters = [each for each in parameters if each.name != COMMAND]
+    return [each for each in parameters if each.name != COMMAND], signature.return_annotation
+
+
+def default_of(parameter: Kind) -> str | None:
+    """Return the default of a parameter, as `Parameter.default` has it."""
+    return None if parameter.default is Kind.empty else _literal(repr(parameter.default))
+
+
+def _method(cls: type, name: str, attribute: Any) -> Method:
+    function = attribute.__func__ if isinstance(attribute, staticmethod) else attribute
+    parameters, returns = parameters_of(cls, name, attribute)
     return Method(
         name,
         "" if function is object.__init__ else _doc(function),
         [
-            Parameter(each.name, int(each.kind), _default(each.default), _source(each.annotation))
+            Parameter(each.name, int(each.kind), default_of(each), _source(each.annotation))
             for each in parameters
         ],
-        "None" if name == INIT else _source(signature.return_annotation),
+        "None" if name == INIT else _source(returns),
         bool(getattr(function, READ_ONLY, False)),
     )
 
@@ -184,12 +195,6 @@ def _signature(function: Any) -> inspect.Signature:
 
 def _doc(of: Any) -> str:
     return inspect.cleandoc(of.__doc__ or "")
-
-
-def _default(default: Any) -> str | None:
-    if default is Kind.empty:
-        return None
-    return _literal(repr(default))
 
 
 def _literal(source: str) -> str:

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::classes::ClassKind;
+use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
@@ -131,8 +132,7 @@ impl<'py> Host<'py> {
     /// Runs a call, which may be parked or wake parked calls. `finder` is the method of the host that
     /// returns what to call.
     fn call(&self, finder: &Bound<'py, PyString>, call: &MethodCall) -> PyResult<Option<Outcome>> {
-        let (class, name) = self.key(&call.object);
-        let error = match self.object.call_method1(finder, (class, name, &call.method)) {
+        let error = match self.find(finder, call) {
             Ok(method) => match self.execute(&method, call) {
                 Ok(outcome) => return Ok(Some(outcome)),
                 Err(error) => error,
@@ -154,6 +154,19 @@ impl<'py> Host<'py> {
         })
     }
 
+    /// Returns what `finder` returns for a call. For JSON arguments, a function converts them first.
+    fn find(
+        &self,
+        finder: &Bound<'py, PyString>,
+        call: &MethodCall,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (class, name) = self.key(&call.object);
+        if self.version >= Version::V2 && is_marked(&call.arguments) {
+            return self.object.call_method1("json_method", (finder, class, name, &call.method));
+        }
+        self.object.call_method1(finder, (class, name, &call.method))
+    }
+
     /// Runs a call, unless that would create its object.
     fn call_existing(&self, call: &MethodCall, refusal: &Outcome) -> PyResult<Option<Outcome>> {
         let (py, (class, name)) = (self.object.py(), self.key(&call.object));
@@ -167,7 +180,7 @@ impl<'py> Host<'py> {
             return outcome;
         }
         // The log contains a read if that acknowledges replies.
-        let read = self.object.call_method1("method_for_read", (class, name, &call.method));
+        let read = self.find(intern!(py, "method_for_read"), call);
         let outcome =
             read.and_then(
                 |it| if it.is_none() { Ok(refusal.clone()) } else { self.execute(&it, call) },
@@ -183,9 +196,7 @@ impl<'py> Host<'py> {
             // The read has crashed earlier workers, and is skipped.
             return Ok(Outcome::Refused(Refusal::ObjectCrashed));
         };
-        let (class, name) = self.key(&call.object);
-        let finder = intern!(self.object.py(), "method_for_read");
-        let method = self.object.call_method1(finder, (class, name, &call.method));
+        let method = self.find(intern!(self.object.py(), "method_for_read"), call);
         Ok(method.and_then(|it| self.execute(&it, call)).unwrap_or_else(|it| self.raise(&it)))
     }
 
@@ -197,6 +208,7 @@ impl<'py> Host<'py> {
                 let exists = host.call_method1("exists", self.key(&call.object))?.is_truthy()?;
                 return Ok(if exists { described } else { missing }.clone());
             }
+            Query::Schemas => return Ok(self.outcome(host.call_method0("json_schemas"))),
             Query::Classes(list) => {
                 let mut list = list.clone();
                 for class in list.classes.iter_mut().filter(|it| it.kind == ClassKind::Hosted) {

@@ -13,7 +13,8 @@ from concoord._host import determinism
 from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.classes import CANCELLED_HOOK
-from concoord._interface import INIT
+from concoord._interface import CREATE, INIT
+from concoord._json.methods import JsonMethods
 from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -85,6 +86,28 @@ class Host(abc.ABC):
             with _waits.separate(name):
                 instance = hosted.cls()
         return hosted.method(instance, method)
+
+    def json_method(self, finder: str, class_name: str, name: str, method: str) -> Any:
+        """Return what the method `finder` returns, for arguments that are marked as JSON.
+
+        They are converted before `finder` runs, so that invalid ones create no object.
+        """
+        is_read = method in self._classes[class_name].read_only
+        typed = self._json_methods.get(class_name, INIT if method == CREATE else method)
+        if typed is None or (finder == "method_for_read" and not is_read):
+            return None
+        find = functools.partial(getattr(self, finder), class_name, name, method)
+        return functools.partial(typed.call, find)
+
+    def json_schemas(self) -> str:
+        """Return the schemas of all methods, for the gateway."""
+        return self._json_methods.schemas
+
+    @functools.cached_property
+    def _json_methods(self) -> JsonMethods:
+        # Replicas get here at different steps, and annotations may run code.
+        with determinism.Apart():
+            return JsonMethods({name: hosted.cls for name, hosted in self._classes.items()})
 
     def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
         """Handle a `BlockingReturn` or `UnblockingReturn`, as `Waits.blocking_outcome` does."""

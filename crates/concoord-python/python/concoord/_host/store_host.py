@@ -29,6 +29,7 @@ from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header,
 from concoord._host.state import fork, open_pipe
 from concoord._host.strikes import Strikes
 from concoord._interface import INIT
+from concoord._json.results import plain_outcome
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -401,7 +402,8 @@ class StoreHost(Host):
 
     def _collect_ended(self, waits: _waits.Waits) -> None:
         for command, value in waits.take_ended():
-            self._ended.append((command.client.session, command.clientcommandnumber, value))
+            outcome = plain_outcome(value) if isinstance(command, _waits.PlainCommand) else value
+            self._ended.append((command.client.session, command.clientcommandnumber, outcome))
 
     def _peek(self, key: Key) -> Any:
         loaded = self._objects.find(key)

@@ -29,6 +29,9 @@ DUE_MAX_MS = 2**63 - 1
 QUEUE = "_concoord_queue"
 """The attribute for the `Queue` in a `BlockingReturn` of `concoord.threadingobject`."""
 
+IS_PLAIN = "_concoord_is_plain"
+"""The attribute of a `BlockingReturn` that says that its call is a `PlainCommand`."""
+
 
 class Client(NamedTuple):
     """A caller: a thread or task of a client. It is the same for all of its calls."""
@@ -47,6 +50,12 @@ class Command(NamedTuple):
     """The sequence number of the call in its session."""
     command: str
     """The name of the method."""
+
+
+class PlainCommand(Command):
+    """A parked call whose client has asked for a result in plain JSON."""
+
+    __slots__ = ()
 
 
 class Queue(Protocol):
@@ -188,6 +197,8 @@ class Waits:
             command = self.command
             if command is None:
                 return None
+            if error.__dict__.pop(IS_PLAIN, False):
+                command = PlainCommand(*command)
             queue = error.__dict__.get(QUEUE)
             self._parked[_call_id(command)] = Parked(command, self.key, error.returnvalue, queue)
             return True, None

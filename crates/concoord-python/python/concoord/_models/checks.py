@@ -67,8 +67,13 @@ def check(instance: Any, values: Values) -> None:
 @functools.lru_cache(maxsize=1024)
 def hazards(cls: Any) -> Hazards:
     """Return what speaks against validating input for a class."""
+    return hazards_in(core_schema(cls))
+
+
+def hazards_in(whole: Schema) -> Hazards:
+    """Return what speaks against validating input with a core schema."""
     anywhere = on_replicas = None
-    for schema in _all(core_schema(cls)):
+    for schema in _all(whole):
         function = _function(schema)
         name = getattr(function, "__name__", None) if _is_own(function) else None
         bases = getattr(schema.get("cls"), "__mro__", ())

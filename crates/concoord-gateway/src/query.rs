@@ -1,0 +1,89 @@
+//! Reads the query of a call: its options, and the arguments of a `GET`.
+
+use concoord::{Method, Parameter, ParameterKind, Value};
+use concoord_json::{AsJson, AsPlainJson};
+use hyper::http::request::Parts;
+
+use crate::problem::{Problem, ProblemKind};
+use crate::request::parameters_and;
+
+/// The parameters of every call.
+const OPTIONS: [&str; 4] = ["name", "args", "guard", "plain"];
+
+/// Precedes the name of an argument that is one of [`OPTIONS`].
+const PREFIX: &str = "arg.";
+
+pub(crate) struct CallQuery {
+    pub(crate) name: Option<String>,
+    pub(crate) args: Option<String>,
+    pub(crate) guard: Option<String>,
+    pub(crate) form: ResultForm,
+    /// The texts of each argument.
+    pub(crate) texts: Vec<(String, Vec<String>)>,
+}
+
+/// How results are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResultForm {
+    /// With the forms with `$`.
+    Tagged,
+    Plain,
+}
+
+impl CallQuery {
+    /// Parses the query. It may contain the arguments of `read`, the method of a `GET`.
+    pub(crate) fn parse(head: &Parts, read: Option<&Method>) -> Result<Self, Problem> {
+        let named = read.into_iter().flat_map(|it| &it.parameters).filter(|it| is_named(it));
+        let mut texts: Vec<_> = named.map(|it| (it.name.clone(), Vec::new())).collect();
+        let [name, args, guard, plain] = parameters_and(head, OPTIONS, |name, text| {
+            let name = name.strip_prefix(PREFIX).unwrap_or(name);
+            let known = texts.iter_mut().find(|(known, _)| known == name);
+            known.map(|(_, texts)| texts.push(text.into())).is_some()
+        })?;
+        texts.retain(|(_, texts)| !texts.is_empty());
+        Ok(Self { name, args, guard, form: ResultForm::parse(plain.as_deref())?, texts })
+    }
+}
+
+impl ResultForm {
+    /// Parses the value of the parameter `plain`.
+    pub(crate) fn parse(plain: Option<&str>) -> Result<Self, Problem> {
+        match plain {
+            None | Some("false") => Ok(Self::Tagged),
+            Some("" | "true") => Ok(Self::Plain),
+            Some(_) => Err(ProblemKind::BadRequest.with("write plain=true or plain=false")),
+        }
+    }
+
+    /// Returns a result as JSON.
+    pub(crate) fn write(self, result: &Value) -> String {
+        match self {
+            Self::Tagged => AsJson(result).to_string(),
+            Self::Plain => AsPlainJson(result).to_string(),
+        }
+    }
+}
+
+/// Returns the name of an argument in the query.
+pub(crate) fn name_in_query(name: &str) -> String {
+    if OPTIONS.contains(&name) { format!("{PREFIX}{name}") } else { name.into() }
+}
+
+/// Returns an argument as far as the interface tells its type: a text is JSON if it can be, unless
+/// the parameter is a `str`. Several texts make a list. A worker knows the type, and corrects this.
+pub(crate) fn guess(method: &Method, name: &str, texts: &[String]) -> Value {
+    let is_text = method.parameters.iter().any(|it| it.name == name && it.annotation == "str");
+    let value = |text: &String| {
+        let parsed = concoord_json::arguments(&format!("[{text}]")).ok().filter(|_| !is_text);
+        let single = parsed.and_then(|it| <[Value; 1]>::try_from(it.positional).ok());
+        single.map_or_else(|| text.as_str().into(), |[value]| value)
+    };
+    match texts {
+        [text] => value(text),
+        _ => Value::List(texts.iter().map(value).collect()),
+    }
+}
+
+const fn is_named(parameter: &Parameter) -> bool {
+    matches!(parameter.kind, ParameterKind::PositionalOrKeyword | ParameterKind::KeywordOnly)
+}

@@ -1,0 +1,1 @@
+"""Converts JSON arguments to the annotated types, and describes these as JSON schemas."""
