@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime  # noqa: TC003 - pydantic reads the annotations
 import enum
 import functools
+import random
 import uuid
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, TypeVar
@@ -174,6 +175,9 @@ class Loose:
     items: list[Item] = attrs.Factory(list)
 
 
+Wide = pydantic.create_model("Wide", **{f"field_{number}": (int, 0) for number in range(40)})
+
+
 class Shop:
     def __init__(self) -> None:
         self.kept: list[Any] = []
@@ -196,6 +200,22 @@ class Shop:
         self.kept.append(data)
         return Order.model_validate(data)
 
+    def fill(self, size: int) -> None:
+        self.kept += [Wide() for _ in range(20)] + [bytes(size)]
+
+    def set_fields(self, seed: int) -> None:
+        chance = random.Random(seed)
+        for model in self.kept[:20]:
+            for name in chance.sample(sorted(Wide.model_fields), 12):
+                setattr(model, name, 1)
+
+    @concoord.readonly
+    def orders(self) -> list[list[str]]:
+        return [list(model.model_fields_set) for model in self.kept[:20]]
+
+    def share_set(self) -> None:
+        self.kept.append(self.kept[0].model_fields_set)
+
     @concoord.atomic
     def change_and_fail(self) -> None:
         self.kept[0].items[0].count = 7
@@ -207,4 +227,4 @@ class Shop:
             return concoord.get(Shop, other).parse(data)
         except pydantic.ValidationError as error:
             error.errors()[0]["input"].clear()
-            raise
+            return error

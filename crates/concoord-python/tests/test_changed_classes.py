@@ -251,6 +251,19 @@ def test_model_keeps_extra_values_and_gets_new_private_attributes(upgrade) -> No
     assert "have the field 'note'" in upgrade(old, data, new.replace("allow", "ignore"))
 
 
+def test_generic_model_keeps_its_arguments_and_gets_new_fields(upgrade) -> None:
+    old = """
+        T = typing.TypeVar("T")
+        class Item(pydantic.BaseModel): name: str
+        class Page(pydantic.BaseModel, typing.Generic[T]): items: list[T]
+    """
+    new = old.replace("str", "str; size: int = 1").replace("items:", "next: int = 2; items:")
+    shown = "type(self.data).__name__, self.data.model_dump(), self.data.model_fields_set"
+    dumped = {"next": 2, "items": [{"name": "tea", "size": 1}]}
+    data = "Page[Item](items=[Item(name='tea')])"
+    assert upgrade(old, data, new, shown) == ("Page[Item]", dumped, {"items"})
+
+
 def test_random_defaults_differ_between_records_but_not_between_replicas(upgrade) -> None:
     old = "@dataclass\nclass A: n: int\n@dataclass(frozen=True)\nclass B: n: int"
     new = old.replace("n: int", "n: int; id: Any = field(default_factory=uuid.uuid4)")

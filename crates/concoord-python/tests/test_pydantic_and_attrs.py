@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import copy
 import datetime
+import json
 import pathlib
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from decimal import Decimal
 from typing import Annotated, Any
 
 import attrs
+import frames
 import pydantic
 import pytest
 from catalog import (
@@ -37,13 +39,15 @@ from catalog import (
     Slot,
     Tags,
 )
+from dev import CONCOORD
+from frames import WorkerProcess
 
 import concoord
 from concoord import _records, standin
 from concoord._concoord import decode, encode
 from concoord._host import version
 from concoord.proxy import Map, PriorityQueue, Queue
-from concoord.testing import Cluster
+from concoord.testing import Cluster, LocalObjects
 
 PEN = Item(name="pen", price=Decimal("1.50"), size=Size.LARGE)
 ORDER = Order(at="2026-01-31T10:00:00Z", items=[PEN], parent=Order())
@@ -290,6 +294,88 @@ def test_program_without_pydantic_gets_the_errors_as_data(
     assert (done.stderr, done.stdout) == ("", "3\nOrder ('limit',)\n")
 
 
+def test_command_line_shows_the_errors_as_data(cluster: Cluster) -> None:
+    command = [*CONCOORD, "call", "-b", cluster.address, "parse", '[{"limit": "x"}]']
+    done = subprocess.run([*command, "--json"], capture_output=True, text=True)
+    attributes = json.loads(done.stdout)["raised"]["attributes"]
+    (error,) = attributes["errors"]
+    assert (attributes["title"], error["type"], error["input"]) == ("Order", "int_parsing", "x")
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert r"1 validation error for Order\nlimit\n" in done.stderr
+
+
+@pytest.fixture(params=["cluster", "local"])
+def shops(request: pytest.FixtureRequest, cluster: Cluster):
+    """Return two objects and the name of the second one."""
+    names = request.node.name, f"{request.node.name} 2"
+    if request.param == "local":
+        objects = LocalObjects(Shop)
+        yield *(objects.get(Shop, name) for name in names), names[1]
+        return
+    proxy = concoord.proxy_for(Shop)
+    with proxy(cluster.address, name=names[0]) as one, proxy(cluster.address, name=names[1]) as two:
+        yield one, two, names[1]
+
+
+def test_atomic_method_undoes_changes_of_generic_models(shops: Any) -> None:
+    shop, *_ = shops
+    page = shop.page()
+    shop.keep(Page[Sku | None](items=[]))
+    with pytest.raises(pydantic.ValidationError):
+        shop.change_and_fail()
+    kept, other = shop.all()
+    assert (kept, type(kept), type(other)) == (page, Page[Item], Page[Sku | None])
+    assert kept.items[0].model_fields_set == {"name"}
+
+
+def test_validation_error_of_another_object_shares_nothing_with_it(shops: Any) -> None:
+    shop, other, name = shops
+    error = shop.ask(name, {"limit": [1]})
+    assert (type(error), error.errors()[0]["loc"]) == (pydantic.ValidationError, ("limit",))
+    assert other.all() == [{"limit": [1]}]
+
+
+def test_local_objects_check_arguments_as_a_cluster_does(shops: Any) -> None:
+    shop, *_ = shops
+    entry, parcel = Entry(amount=1), Parcel(grams=1)
+    entry.amount = 0
+    object.__setattr__(parcel, "grams", 0)
+    for invalid in [Loose([Item.model_construct(name="")]), entry, parcel]:
+        with pytest.raises(ValueError, match=r"at least 1|greater than 0|must be > 0"):
+            shop.keep(invalid)
+    shop.keep(VALUES)
+    assert shop.all() == [VALUES]
+
+
+def continued(worker: WorkerProcess) -> WorkerProcess:
+    other = WorkerProcess("catalog.Shop")
+    assert other.ask(frames.restore(worker.store.tables)) == ("restored", None)
+    other.index, other.number = worker.index, worker.number
+    return other
+
+
+def test_large_object_with_models_has_the_same_orders_after_a_restart() -> None:
+    with WorkerProcess("catalog.Shop") as worker:
+        worker.call("fill", 2 << 20)
+        worker.call("keep", [*VALUES[:-2], Page[Sku](items=[])])
+        for seed in range(3):
+            worker.call("set_fields", seed)
+            # A large object stays as it is, and has a mark at its end.
+            assert worker.checkpoint()["catalog.Shop"][b"o"][1].endswith(b".L")
+            with continued(worker) as other:
+                assert other.call("orders") == worker.call("orders")
+        worker.call("share_set")
+        assert worker.checkpoint() is None, "the object itself has a set now"
+
+
+def test_method_of_version_1_gets_and_returns_no_models() -> None:
+    with WorkerProcess("catalog.Shop", version=1) as worker:
+        assert worker.call("echo", PEN) == ("Record", PEN)
+        assert worker.call("echo", raw(Entry, amount=0, memo="", tags=[]))[1].amount == 0
+        assert str(worker.call("parse", {}).error) == "the result: cannot encode catalog.Order"
+        assert worker.call("parse", {"limit": []}).error.args == ()
+
+
 def test_worker_of_version_1_has_no_models(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         Item()
@@ -302,7 +388,6 @@ def test_worker_of_version_1_has_no_models(monkeypatch: pytest.MonkeyPatch) -> N
     kinds = [type(each).__name__ for each in decode(sent)]
     assert kinds == ["Record", "Record", "RemoteError"]
     assert decode(encode(raised.value)).args == ()
-    assert _records.deserialize(0, False, False, "catalog", "Entry", [("amount", 0)], [], True)
 
 
 def test_predicate_agrees_with_the_encoder() -> None:

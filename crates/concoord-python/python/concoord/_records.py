@@ -4,7 +4,10 @@ An instance is encoded as the name of its class and the values of its attributes
 for the class among the modules that it has imported: a name from the network never imports
 anything. A worker looks only among the modules that its hosted modules have imported. The instance
 is created without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a
-stand-in (`standin.py`). Pydantic models and attrs classes have validators, too: see `_models`.
+stand-in (`standin.py`).
+
+`_models` has the part for pydantic and attrs, whose validators do run. Release 2.0 lacks it, and so
+does a worker of cluster version 1.
 """
 
 from __future__ import annotations
@@ -22,8 +25,8 @@ import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord import exception
-from concoord._host import version as _version
 from concoord._host.fields import is_model, is_named_tuple
+from concoord._host.version import is_old_worker
 from concoord._interface import main_module, module_name
 from concoord._models import attrs_classes, errors, field_types, generics, pydantic_models
 from concoord.exception import RemoteError
@@ -87,7 +90,7 @@ def serialize(value: Any) -> Parts | None:
     if dataclasses.is_dataclass(cls) and not isinstance(value, _PLAIN):
         ordered = inspect.getattr_static(cls, "__dataclass_params__").order
         return (DATACLASS, cls.__hash__ is not None, ordered, *name, *_fields(value))
-    return _serialize_model(value) if _has_models() and can_encode(cls) else None
+    return _serialize_model(value) if not is_old_worker() and can_encode(cls) else None
 
 
 def deserialize(
@@ -106,7 +109,7 @@ def deserialize(
         instance = None
     elif kind != DATACLASS or dataclasses.is_dataclass(cls):
         instance = _instance(cls, kind, dict(fields), dict(others))
-        if is_argument and pydantic_models.is_dataclass(cls) and _has_models():
+        if is_argument and pydantic_models.is_dataclass(cls) and not is_old_worker():
             instance = pydantic_models.valid_dataclass(cls, instance, dict(fields + others))
     else:
         instance = _model(cls, dict(fields), dict(others), is_argument=is_argument)
@@ -118,6 +121,18 @@ def deserialize(
     return Record(origin, dict(fields), dict(others))
 
 
+def check_argument(value: Any) -> None:
+    """Raise what a worker raises for this part of an argument, if it is an invalid model."""
+    cls: Any = type(value)
+    if is_model(cls):
+        pydantic_models.check(value)
+    elif pydantic_models.is_dataclass(cls):
+        compared, others = _fields(value)
+        pydantic_models.valid_dataclass(cls, value, dict(compared + others))
+    elif attrs_classes.is_attrs(cls):
+        attrs_classes.check(value)
+
+
 def serialize_exception(
     error: BaseException,
 ) -> tuple[str, str, tuple[Any, ...], list[str], Attributes]:
@@ -125,7 +140,7 @@ def serialize_exception(
     if isinstance(error, RemoteError):
         return error._parts()  # noqa: SLF001 - of this package
     cls = type(error)
-    if errors.is_validation_error(error) and _has_models():
+    if errors.is_validation_error(error) and not is_old_worker():
         message, attributes = errors.parts(error)
         return *errors.NAME, message, [ValueError.__name__], attributes
     # `args` of an `OSError` lacks the file name.
@@ -154,7 +169,7 @@ def deserialize_exception(
         instance = _create_exception(vars(builtins).get(name), args)
     elif module == exception.__name__:
         instance = _create_exception(vars(exception).get(name), args)
-    elif (module, name) == errors.NAME and _has_models():
+    elif (module, name) == errors.NAME and not is_old_worker():
         if (invalid := errors.create(args, dict(attributes))) is not None:
             return invalid
     elif (module, name) in _STANDARD:
@@ -166,11 +181,6 @@ def deserialize_exception(
     for attribute, value in attributes:
         _add(instance, attribute, value)
     return instance
-
-
-def _has_models() -> bool:
-    """Return False where a worker must compute what release 2.0 does, which had no models."""
-    return not _version.is_worker or _version.current >= _version.V2
 
 
 def _serialize_model(value: Any) -> Parts:
@@ -191,7 +201,7 @@ def _serialize_model(value: Any) -> Parts:
 
 def _model(cls: type, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create what `_serialize_model` has taken apart. Return `None` if the class does not fit."""
-    if not _has_models() or not can_encode(cls) or inspect.isabstract(cls):
+    if is_old_worker() or not can_encode(cls) or inspect.isabstract(cls):
         return None
     try:
         if is_model(cls):

@@ -31,6 +31,7 @@ from concoord._host.determinism import draws
 from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord._host.load import load_class
 from concoord._host.migration import MIGRATE, MigrationError
+from concoord._host.model_state import FIELDS_SET, FieldsSet
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 Names = tuple[str, ...]
 Values = dict[str, Any]
 
-EXTRA, PRIVATE, FIELDS_SET = "__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__"
+EXTRA, PRIVATE = "__pydantic_extra__", "__pydantic_private__"
 CACHED_HASH = "_attrs_cached_hash"
 
 
@@ -375,7 +376,7 @@ def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
         name: attribute
         for base in reversed(cls.__mro__)
         for name, attribute in vars(base).items()
-        if type(attribute) is MemberDescriptorType
+        if type(attribute) in {MemberDescriptorType, FieldsSet}
     }
 
 

@@ -7,7 +7,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism, pickling
+from concoord._host import determinism, model_state, pickling
 from concoord._host import waits as _waits
 from concoord._host.determinism import Code
 from concoord._host.fingerprint import fingerprint, imported_since, references
@@ -41,6 +41,7 @@ class HostedClass:
 
     def __init__(self, name: str, cls: type) -> None:
         """Examine the class."""
+        model_state.install()
         self.cls = cls
         self.interface = interface_of(self.cls)._replace(name=name)
         self.callables = callables_of(self.cls)

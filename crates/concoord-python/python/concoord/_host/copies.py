@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from concoord._host import pickling
 from concoord._host.by_name import slots_of
 from concoord._host.determinism import unguarded
+from concoord._models import errors
 
 T = TypeVar("T")
 
@@ -37,6 +38,8 @@ def detached(value: Any) -> Any:
 def _copy_exception(error: BaseException) -> BaseException:
     """Pickle would call `__init__`, which often takes other arguments than the exception has."""
     cls: Any = type(error)
+    if errors.is_validation_error(error):
+        return errors.create((), copy(errors.described(error))) or error
     if IMMUTABLE.issuperset(map(type, (*error.args, *vars(error).values()))):
         return error
     args, attributes = copy((error.args, vars(error)))

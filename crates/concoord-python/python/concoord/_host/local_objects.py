@@ -7,12 +7,13 @@ import functools
 import itertools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from concoord._host import determinism, other_objects
+from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.atomic_host import AtomicHost
 from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy
 from concoord._interface import CREATE, module_name
+from concoord._records import check_argument
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -99,6 +100,8 @@ class LocalObjects:
 
     def _call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
         host, (args, kwargs) = self._host, copy((args, kwargs))
+        # Pickle visits each part.
+        pickling.dumps((args, kwargs), reducer_override=_check)
         with _Isolated(host):
             self._begin(key, method)
             try:
@@ -114,6 +117,11 @@ class LocalObjects:
                 raise RuntimeError(message) from None
             finally:
                 host.take_ended()
+
+
+def _check(part: Any) -> Any:
+    check_argument(part)
+    return NotImplemented
 
 
 class _Proxy:

@@ -13,13 +13,12 @@ Numbers have eight bytes and are big-endian, so that keys are in their order.
 from __future__ import annotations
 
 import dataclasses
-import gc
 import pickle
 import struct
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import pickling
+from concoord._host import model_state, pickling
 from concoord._host.object_waits import ObjectWaits
 from concoord._host.strikes import Strikes
 
@@ -113,7 +112,7 @@ class Loaded:
             leaves = shared | {str, bytes, int, float, bool, type(None)}
             new = {id(it): it for it in parts if type(it) not in leaves and id(it) not in seen}
             seen.update(new)
-            parts = gc.get_referents(*new.values())
+            parts = model_state.referents(new.values(), kinds)
         return False
 
 

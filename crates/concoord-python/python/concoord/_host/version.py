@@ -13,3 +13,8 @@ current = V1
 
 is_worker = False
 """Whether this process is a worker. Clients and tests import hosted classes, too."""
+
+
+def is_old_worker() -> bool:
+    """Return whether this process must compute what a worker of release 2.0 does."""
+    return is_worker and current < V2

@@ -190,7 +190,10 @@ class _Checker:
         """Return what takes the place of a function, whose inner schema is derived already."""
         kind, function = schema["type"], _function(schema)
         inner: Schema = schema.get("schema", {"type": "any"})
-        if kind == "function-before" or hasattr(getattr(function, "__self__", None), "encoder"):
+        if hasattr(getattr(function, "__self__", None), "encoder") and _is_own(function):
+            # Such as `Base64Str`, whose value is decoded.
+            return {"type": "str"} if function.__name__ == "decode_str" else inner
+        if kind == "function-before":
             return inner
         if _is_own(function):
             if inner["type"] == "enum" and kind == "function-after" and _takes_value(function):
