@@ -242,7 +242,7 @@ impl Machine {
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), effects: &mut dyn FnMut(Effect)) {
         self.term = term;
-        if term >= self.state.view.fork.term {
+        if term >= self.state.view.fork.term && !version1::reuses_lost_steps(&self.state) {
             self.state.skip_steps_lost_by_force();
         }
         self.state.idempotency_keys.expire(self.state.clock_ms);
@@ -328,7 +328,9 @@ impl Machine {
         self.state.view.apply(change);
         // A replica that joins now must not depend on a later entry for this: it may continue alone
         // before it applies one.
-        self.state.skip_steps_lost_by_force();
+        if !version1::reuses_lost_steps(&self.state) {
+            self.state.skip_steps_lost_by_force();
+        }
         let is_checkpoint = version1::view_changed(&mut self.state, before).unwrap_or(adds_member);
         if is_checkpoint {
             self.state.last_checkpoint = index;
@@ -502,7 +504,7 @@ impl Machine {
         if self.steps.count() > 0 {
             return 0;
         }
-        self.state.digest(version1::digest(&self.state, &self.objects))
+        self.state.digest(version1::object_rules::digest(&self.state, &self.objects))
     }
 }
 

@@ -81,7 +81,7 @@ pub(super) fn run(
                 }
                 (Operation::Remove, Some(class)) => {
                     let name = &call.object.name;
-                    version1::remove(at, objects, steps, class, name)
+                    version1::object_rules::remove(at, objects, steps, class, name)
                         .unwrap_or_else(|| Ok(remove(at, objects, class.name(), name)))
                 }
                 (Operation::Revoke, _) => revoke(at.state, &arguments),

@@ -17,7 +17,6 @@ use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::quota_state::Quotas;
 use super::records::{Loading, Saving};
-use super::version1;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::error::RestoreError;
@@ -117,7 +116,7 @@ impl State {
     /// Call it only after all entries of earlier terms: these must issue the same tokens as at the
     /// former leader.
     pub(crate) fn skip_steps_lost_by_force(&mut self) {
-        if self.view.fork.cause == Cause::Forced && !version1::reuses_lost_steps(self) {
+        if self.view.fork.cause == Cause::Forced {
             self.skip_lost_steps(self.view.fork.since_ms);
         }
     }

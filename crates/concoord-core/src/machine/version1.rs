@@ -5,24 +5,20 @@
 //! Version 1 has no store. So its directory has the names of all hosted objects, it has no quotas,
 //! and a checkpoint only makes the worker reload its objects. `old_state` has its format.
 
+pub(super) mod object_rules;
 mod old_state;
 
 use std::sync::Arc;
 
 use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
-use concoord_protocol::message::HostedStep;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
+use concoord_protocol::value::{Arguments, SizeLimit, Value};
 use concoord_protocol::version::Version;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::old_state::OldState;
-use super::applying::{Applying, RESULT_LIMIT, outcome_of};
-use super::catalog::FoundClass;
+use super::applying::{RESULT_LIMIT, outcome_of};
 use super::directory::ObjectId;
-use super::hosted_steps::HostedSteps;
-use super::objects::Objects;
 use super::state::State;
 use crate::classes::Classes;
 
@@ -100,30 +96,6 @@ pub(super) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) 
     })
 }
 
-/// Deletes an object of any class, except the default object. Returns whether it existed.
-pub(super) fn remove(
-    at: &mut Applying<'_>,
-    objects: &mut Objects,
-    steps: &mut HostedSteps,
-    class: FoundClass<'_>,
-    name: &str,
-) -> Option<Result<Value, Exception>> {
-    if at.state.has_store() {
-        return None;
-    }
-    let name = ObjectName { class: class.name().into(), name: name.into() };
-    let Some(id) = at.state.find(&name) else { return Some(Ok(Value::Bool(false))) };
-    if id == ObjectId::FIRST {
-        let words = "the object that the cluster was started with can't be removed";
-        return Some(Err(Exception::builtin("ValueError", words)));
-    }
-    objects.remove(at, id, &old_state::old_name(&name, &at.state.catalog.default_class));
-    if class.is_hosted() {
-        steps.send_internal(at, HostedStep::Remove(name));
-    }
-    Some(Ok(Value::Bool(true)))
-}
-
 /// Whether the operation came with a later version. Its name is then that of an unknown method.
 pub(super) fn lacks(state: &State, operation: Operation) -> bool {
     operation == Operation::SetQuotas && !state.has_store()
@@ -168,11 +140,4 @@ pub(super) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
 /// once, and needs no checkpoints.
 pub(super) fn migrates_block(state: &State) -> bool {
     !state.has_store()
-}
-
-/// Returns a digest of the objects of this process, which takes long. It is 0 with a store, which
-/// has its own digests.
-pub(super) fn digest(state: &State, objects: &Objects) -> u64 {
-    let encoded = if state.has_store() { Vec::new() } else { objects.encode() };
-    encoded.iter().fold(0, |seed, (id, object)| xxh3_64_with_seed(object, seed ^ id.0))
 }
