@@ -80,7 +80,7 @@ impl Identity {
         }
     }
 
-    /// Checks whether this identity has a right for all objects, as it needs to list them.
+    /// Checks whether this identity has a right for all objects, as it needs to list all locks.
     ///
     /// # Errors
     /// If a client lacks the right.

@@ -82,6 +82,21 @@ impl Rights {
         granted.any(|(_, pattern)| pattern.matches(class, object, method))
     }
 
+    /// Returns the least text with which a name after `after` must start, for a client to read it
+    /// with this method. Returns `None` if there is no such name.
+    #[must_use]
+    pub fn next_start(&self, class: &str, after: Option<&str>, method: &str) -> Option<&str> {
+        let patterns = self.iter().filter(|(_, pattern)| pattern.covers(class, method));
+        let starts = patterns.filter_map(|(_, pattern)| {
+            let (start, rest) = pattern.object.0.split_first()?;
+            let is_within = |after: &str| !rest.is_empty() && after.starts_with(start);
+            after
+                .is_none_or(|after| after < start.as_str() || is_within(after))
+                .then_some(start.as_str())
+        });
+        starts.min()
+    }
+
     /// Returns whether one pattern gives the right for all methods of all objects.
     pub(crate) fn allows_all(&self, right: Right) -> bool {
         self.iter().filter(|(granted, _)| *granted >= right).any(
@@ -110,11 +125,16 @@ pub struct Pattern {
 
 impl Pattern {
     fn matches(&self, class: &str, object: &str, method: &str) -> bool {
+        self.object.matches(object) && self.covers(class, method)
+    }
+
+    /// Whether this matches the method of some object of the class.
+    fn covers(&self, class: &str, method: &str) -> bool {
         let class = match class.rsplit_once('.') {
             Some((_, short)) if self.is_any_module => short,
             _ => class,
         };
-        self.object.matches(object) && self.method.matches(method) && self.class.matches(class)
+        self.method.matches(method) && self.class.matches(class)
     }
 }
 
@@ -268,6 +288,17 @@ mod tests {
         assert!(refusal("my counter").contains("write %20 for ' '"));
         assert!(refusal("%ff").contains("not UTF-8"));
         assert!(refusal("").contains("`*` for all objects"));
+    }
+
+    #[test]
+    fn next_start_skips_names_that_no_pattern_matches() {
+        let patterns = ["C/b*x", "C/d", "D/a*", "C/c*.get"];
+        let rights = patterns.iter().fold(Rights::default(), |rights, pattern| {
+            rights.with(Right::Read, pattern.parse().unwrap())
+        });
+        let found = [None, Some("a"), Some("by"), Some("c"), Some("d")]
+            .map(|after| rights.next_start("C", after, "m"));
+        assert_eq!(found, [Some("b"), Some("b"), Some("b"), Some("d"), None]);
     }
 
     #[test]

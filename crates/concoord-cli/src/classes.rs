@@ -12,12 +12,12 @@ use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::RULE;
 use serde_json::{Map, Value as Json, json};
 
+use super::cluster_classes;
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{grouped, note, say_result, table};
 use super::parse::seconds;
 use super::upgrade::CLASS_PART;
-use super::{cluster_classes, objects};
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -39,7 +39,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
     let client_options = ClientOptions { timeout, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
-    let list = cluster_classes::list(&client)?.map_or_else(|| count(&client, timeout), Ok)?;
+    let list = cluster_classes::list(&client)?.map_or_else(|| count(&client), Ok)?;
     let code = match cluster_classes::code(&client) {
         // A token may list the classes, but not read their code.
         Err(Failure { exit: Exit::Refused, message }) if options.write.is_none() => {
@@ -57,8 +57,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 /// Makes the list for a cluster of version 1, from the names of all its objects.
-fn count(client: &Client, timeout: Duration) -> Result<ClassList, Failure> {
-    let objects = objects::names(client, "", timeout)?;
+fn count(client: &Client) -> Result<ClassList, Failure> {
+    let objects = client.objects("", "", None).collect::<Result<Vec<_>, _>>()?;
     let interfaces = cluster_classes::interfaces(client)?;
     let classes = interfaces.all().map(|interface| ClassSummary {
         name: interface.class.clone(),

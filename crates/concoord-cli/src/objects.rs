@@ -1,4 +1,4 @@
-//! `concoord objects`: lists, shows and removes objects.
+//! `concoord objects`: lists, finds, shows and removes objects.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
-use super::exit::{EXIT_CODES, Failure, unexpected_answer};
+use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use super::holders;
 use super::output::{say_result, table, text};
 use super::parse::seconds;
@@ -34,15 +34,28 @@ pub(crate) struct Options {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// List objects (the default)
-    List {
-        /// Name of the class [default: all classes]
-        #[arg(default_value = "")]
-        class: String,
-    },
+    List(Selection),
+    /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
+    Exists(Object),
     /// Show an object with its holders and waiters
     Show(Object),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     Remove(Object),
+}
+
+#[derive(Debug, Default, clap::Args)]
+struct Selection {
+    /// Name of the class [default: all classes]
+    class: Option<String>,
+    /// List only names that start with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// List only names after this one, such as the last one of an earlier list
+    #[arg(long, value_name = "NAME", requires = "class")]
+    after: Option<String>,
+    /// List at most so many objects
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<usize>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -70,10 +83,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         ClientOptions { timeout, ..ClientOptions::default() },
     )?;
     match &options.action {
-        None => list(&client, options, ""),
-        Some(Action::List { class }) => list(&client, options, class),
+        None => list(&client, options, &Selection::default()),
+        Some(Action::List(selection)) => list(&client, options, selection),
+        Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(object)) => show(&client, options, object.name(&client)?),
-        Some(Action::Remove(object)) => remove(&client, options, object.name(&client)?),
+        Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?),
     }
 }
 
@@ -109,35 +123,31 @@ pub(crate) fn call_for_all(
     }
 }
 
-/// Returns the class and the name of each object of a class; of all classes if `class` is empty.
-pub(crate) fn names(
-    client: &Client,
-    class: &str,
-    timeout: Duration,
-) -> Result<Vec<ObjectName>, Failure> {
-    let after = |last: Option<&Value>| vec![class.into(), last.cloned().unwrap_or(Value::None)];
-    let all = call_for_all(client, Operation::ListObjects.method(), after, timeout)?;
-    let name_of = |object: &Value| {
-        let Value::Tuple(names) = object else { return Err(unexpected_answer()) };
-        let [class, name] = names.as_slice() else { return Err(unexpected_answer()) };
-        Ok(ObjectName { class: text(class), name: text(name) })
+fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(), Failure> {
+    let class = match selection.class.as_deref() {
+        None | Some("") => String::new(),
+        Some(name) => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
     };
-    all.iter().map(name_of).collect()
-}
-
-fn list(client: &Client, options: &Options, class: &str) -> Result<(), Failure> {
-    let class = match class {
-        "" => String::new(),
-        name => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
-    };
+    let prefix = selection.prefix.as_deref().unwrap_or_default();
+    let found = client.objects(&class, prefix, selection.after.as_deref());
     let mut objects = Vec::new();
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
-    for ObjectName { class, name } in names(client, &class, options.timeout)? {
+    for object in found.limit(selection.limit.unwrap_or(usize::MAX)) {
+        let ObjectName { class, name } = object?;
         objects.push(json!({ "class": class, "name": name }));
         rows.push(vec![class, name]);
     }
     say_result(options.json, &Json::Array(objects), &table(&rows));
     Ok(())
+}
+
+fn exists(client: &Client, options: &Options, object: &ObjectName) -> Result<(), Failure> {
+    let name = escape::line(&object.to_string());
+    let exists = client.exists(object)?;
+    if exists || options.json {
+        say_result(options.json, &json!({ "exists": exists }), &format!("{name} exists"));
+    }
+    if exists { Ok(()) } else { Err(Failure::new(Exit::Missing, format!("there is no {name}"))) }
 }
 
 fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
@@ -159,10 +169,9 @@ fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Fa
     Ok(())
 }
 
-fn remove(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
+fn remove(client: &Client, options: &Options, object: &ObjectName) -> Result<(), Failure> {
     let name = escape::line(&object.to_string());
-    let existed = call(client, object, Operation::Remove.method(), vec![], options.timeout)?;
-    let existed = existed == Value::Bool(true);
+    let existed = client.remove(object)?;
     let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };
     say_result(options.json, &json!({ "removed": existed }), &done);
     Ok(())

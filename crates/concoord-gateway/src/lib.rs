@@ -18,6 +18,7 @@
 mod budget;
 mod calls;
 mod connections;
+mod objects;
 mod openapi;
 mod overview;
 mod problem;

@@ -75,34 +75,6 @@ fn member_status(status: &Status, committed: u64) -> Json {
     })
 }
 
-/// Returns one page of the names of objects, after the object `after`.
-pub(crate) async fn list(
-    token_client: &TokenClient,
-    after: Option<ObjectName>,
-) -> Result<Json, Problem> {
-    let after = after.map_or(Value::None, |ObjectName { class, name }| {
-        Value::List(vec![Value::Str(class), Value::Str(name)])
-    });
-    let page = read(
-        token_client,
-        ObjectName::default(),
-        Operation::ListObjects.method(),
-        vec!["".into(), after],
-    )
-    .await?;
-    let mut objects = Vec::new();
-    if let Value::List(pairs) = page {
-        for pair in &pairs {
-            if let Value::Tuple(pair) = pair
-                && let [class, name] = pair.as_slice()
-            {
-                objects.push(json!({ "class": to_json(class), "name": to_json(name) }));
-            }
-        }
-    }
-    Ok(objects.into())
-}
-
 /// Returns one page of the objects with holders or waiters. `after` is the id of the last object of
 /// the previous page.
 pub(crate) async fn held(token_client: &TokenClient, after: Option<u64>) -> Result<Json, Problem> {

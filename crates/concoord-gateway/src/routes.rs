@@ -18,7 +18,7 @@ use crate::reply::{self, HttpReply};
 use crate::request::{header, parameters};
 use crate::sessions::HttpSessions;
 use crate::tokens::{TokenClient, Tokens};
-use crate::{FaultInjection, GatewayConfig, ReplicaFault, openapi, overview, site, watch};
+use crate::{FaultInjection, GatewayConfig, ReplicaFault, objects, openapi, overview, site, watch};
 
 /// The path, the content type and the content of each file that needs no token.
 const FILES: [(&str, &str, &str); 7] = [
@@ -114,10 +114,12 @@ impl Gateway {
                 self.sessions.close(self.sessions.find(id, &token_client.token).await?).await;
                 json!({})
             }
-            ("GET", ["objects"]) => {
-                let [class, name] = parameters(head, ["after_class", "after_name"])?;
-                let after = class.map(|class| ObjectName { class, name: name.unwrap_or_default() });
-                overview::list(token_client, after).await?
+            ("GET", ["objects"]) => objects::list(head, token_client, self.config.timeout).await?,
+            ("GET", ["objects", class, "exists"]) => {
+                objects::exists(head, token_client, class, self.config.timeout).await?
+            }
+            ("DELETE", ["objects", class]) => {
+                objects::remove(head, token_client, class, self.config.timeout).await?
             }
             ("GET", ["objects", class]) => {
                 let [name] = parameters(head, ["name"])?;

@@ -17,6 +17,7 @@ pub mod message;
 pub mod operation;
 pub mod package_rule;
 pub mod quota;
+pub mod search;
 pub mod value;
 pub mod version;
 pub mod view;

@@ -19,7 +19,7 @@ pub enum Operation {
     Watch,
     /// Describes the object, with its holders and waiters.
     Describe,
-    /// Lists the names of objects.
+    /// Lists the names of objects: one page of a [`Search`](crate::search::Search).
     ListObjects,
     /// Lists the objects that have holders or waiters.
     ListHeld,

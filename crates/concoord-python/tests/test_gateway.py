@@ -186,7 +186,7 @@ def test_token_has_only_its_rights_and_loses_them_when_revoked(dev: Dev) -> None
         ("GET", "call/Counter/get?name=other"),
         ("GET", "watch/Counter?name=other"),
         ("GET", "objects/Counter?name=other"),
-        ("GET", "objects"),
+        ("GET", "locks"),
         ("POST", f"members/{dev.leader()}/kill"),
     ]:
         assert web.ask(method, path) == "403 missing-right", path

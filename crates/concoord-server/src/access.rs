@@ -14,7 +14,8 @@
 //!    revocations. On a Unix socket, the replica's own user and root need no token.
 //! 3. Only then does the listener decode the hello. The hello of a peer needs a replica's token.
 //! 4. The [`Authorizer`] of a client's connection checks each request: the session must be the
-//!    client's own, and the token must grant the right.
+//!    client's own, and the token must grant the right. It also removes the names that the client
+//!    may not read from lists of objects (`listings`).
 //! 5. The authenticator checks the tokens of open connections five times a second. It closes a
 //!    connection if its token has expired or was revoked, or if its key was removed.
 //!
@@ -33,8 +34,10 @@ mod audit;
 mod authenticator;
 mod authorizer;
 mod keys;
+mod listings;
 
 pub(crate) use self::audit::{AuditLog, Source};
 pub(crate) use self::authenticator::Authenticator;
 pub(crate) use self::authorizer::{Authorizer, Denial};
 pub(crate) use self::keys::ReplicaKeys;
+pub(crate) use self::listings::Filtered;

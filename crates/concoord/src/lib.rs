@@ -104,6 +104,7 @@
 mod bootstrap;
 mod client;
 mod error;
+mod finding;
 mod names;
 mod origin;
 pub mod proxy;
@@ -131,6 +132,7 @@ pub use concoord_protocol::value::{
     Arguments, Exception, ExceptionDetails, FromValue, Instance, InstanceKind, Value, ValueError,
 };
 pub use error::{Attempts, Error};
+pub use finding::Objects;
 #[doc(hidden)]
 pub use names::message as dns_message;
 pub use reply::ReleasableReply;

@@ -2,6 +2,7 @@
 //!
 //! One task owns the session and the socket. Clients and their clones send commands to it.
 
+mod async_finding;
 mod async_resource;
 
 use std::collections::HashMap;
@@ -23,6 +24,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
 use concoord_protocol::operation::Operation;
 
+pub use self::async_finding::Objects;
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;
 use crate::names;

@@ -196,6 +196,39 @@ fn call(class: &str, name: &str, method: &str) -> Call {
     Call { object, method: method.into(), ..Call::default() }
 }
 
+/// The server lists for such a token under a number of its own, and filters the reply.
+#[test]
+fn list_shows_no_unreadable_name_whichever_numbers_the_calls_have() {
+    let replica = Host::new().start(&[]);
+    let mut client = Client::open_as(replica.address, "client web; read hits");
+    let session = client.session;
+    let (list, read) = (call("", "", "__concoordobjects__"), call("", "hits", "getvalue"));
+    let logged = Call { received: vec![1], ..list.clone() };
+    let own = 1 << 63;
+    for (sequence, call) in [
+        (1, &read),
+        (1, &list),
+        (1, &list),
+        (own | 2, &read),
+        (2, &list),
+        (own, &list),
+        (3, &logged),
+    ] {
+        client.send(&Request::Call(Call { session, sequence, ..call.clone() }));
+    }
+    loop {
+        let Some(Answer::Reply { sequence, outcome }) = client.receive() else {
+            panic!("no reply")
+        };
+        // The default object exists, and the token may not read it.
+        assert!(!format!("{outcome:?}").contains("Counter"), "{outcome:?}");
+        if sequence == 3 {
+            assert_eq!(outcome, Outcome::Returned(Bytes::from_static(&[0x80])));
+            break;
+        }
+    }
+}
+
 #[test]
 fn leader_and_follower_allow_only_the_calls_that_the_token_names() {
     let [leader, follower, _third] = Host::new().three();
@@ -204,7 +237,8 @@ fn leader_and_follower_allow_only_the_calls_that_the_token_names() {
         ("read *", "", "", "increment", false),
         ("read *", "", "new", "__concoordcreate__", false),
         ("read *", "", "", "__concoordobjects__", true),
-        ("read .*", "", "", "__concoordobjects__", false),
+        ("read .*", "", "", "__concoordobjects__", true),
+        ("read .*", "", "", "__concoordclasses__", false),
         ("read Counter/*", "", "", "__concoordheld__", false),
         ("read hits", "", "hits", "__concoordwatch__", true),
         ("read hits", "", "other", "__concoorddescribe__", false),

@@ -9,6 +9,7 @@ use concoord_protocol::classes::ClassKind;
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::search::Search;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 
 use super::applying::{Applying, outcome_of, raised};
@@ -83,6 +84,11 @@ pub(super) fn run(
                     let name = &call.object.name;
                     version1::object_rules::remove(at, objects, steps, class, name)
                         .unwrap_or_else(|| Ok(remove(at, objects, class.name(), name)))
+                }
+                (Operation::ListObjects, _)
+                    if let Some(page) = version1::object_rules::list(at.state, &arguments) =>
+                {
+                    Ok(page)
                 }
                 (Operation::Revoke, _) => revoke(at.state, &arguments),
                 (Operation::SetQuotas, _) => at.state.quotas.change(&arguments),
@@ -281,11 +287,12 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
             return Query::Schemas;
         }
         if operation == Operation::ListClasses {
-            return Query::Classes(queries::classes(state, objects.classes()));
+            return Query::Classes(queries::classes(state, objects));
         }
         if operation == Operation::ListObjects {
             let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
-            return Query::Names(queries::names(state, &arguments), queries::NAMES_MAX);
+            let search = Search::from_arguments(&arguments);
+            return Query::Names(queries::find(state, objects, &search), search.limit);
         }
         // The read may have waited for an upgrade that has removed the class.
         let class = state.catalog.find(&name.class, objects.classes(), state.view.version);
@@ -338,8 +345,9 @@ fn watch(
 /// Deletes an object of this process. Returns whether it existed.
 fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, name: &str) -> Value {
     let Some(id) = at.state.directory.find(class, name) else { return false.into() };
+    let existed = objects.is_listed(at.state, id);
     objects.remove(at, id, &ObjectName { class: class.into(), name: name.into() });
-    true.into()
+    existed.into()
 }
 
 /// Records a revocation.
@@ -364,9 +372,11 @@ fn query(
 ) -> Result<Value, Exception> {
     match operation {
         (Operation::Describe, Some(class)) => queries::describe(state, objects, class, object),
-        (Operation::ListObjects, _) => Ok(queries::pairs(queries::names(state, arguments))),
+        (Operation::ListObjects, _) => {
+            Ok(queries::pairs(queries::find(state, objects, &Search::from_arguments(arguments))))
+        }
         (Operation::ListHeld, _) => Ok(queries::held(state, arguments)),
-        (Operation::ListClasses, _) => Ok(queries::classes(state, objects.classes()).to_value()),
+        (Operation::ListClasses, _) => Ok(queries::classes(state, objects).to_value()),
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas, _) => Ok(Value::None),

@@ -50,6 +50,16 @@ impl Objects {
         self.get(id).is_some()
     }
 
+    /// Whether the object exists for clients: it is not just kept for its watchers.
+    pub(super) fn is_listed(&self, state: &State, id: ObjectId) -> bool {
+        self.instances.get(&id).is_some_and(|object| {
+            state.watches.count(id) == 0
+                || !object.is_initial()
+                || id == ObjectId::FIRST
+                || state.directory.configured.contains_key(&id)
+        })
+    }
+
     /// Creates an object in its initial state; `None` if this program lacks the class.
     fn fresh(&self, class: &str) -> Option<Box<dyn Object>> {
         self.classes.get(class).map(Class::create)

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use concoord_protocol::call::{ObjectName, SessionId};
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::message::Listed;
+use concoord_protocol::search::{self, Search};
 use concoord_protocol::value::{Arguments, Exception, Value};
 
 use super::catalog::FoundClass;
@@ -17,10 +18,6 @@ use super::objects::Objects;
 use super::state::State;
 use super::version1;
 use super::waits::Since;
-use crate::classes::Classes;
-
-/// Maximum names in one reply.
-pub(super) const NAMES_MAX: usize = 1000;
 
 /// Maximum listed holders of one object, and maximum listed waiters.
 const LISTED_MAX: usize = 100;
@@ -36,15 +33,21 @@ struct Parties {
 }
 
 /// Lists the classes.
-pub(super) fn classes(state: &State, classes: &Classes) -> ClassList {
-    let catalog = &state.catalog;
+pub(super) fn classes(state: &State, objects: &Objects) -> ClassList {
+    let (catalog, classes) = (&state.catalog, objects.classes());
+    let mut only_watched = BTreeMap::<&str, usize>::new();
+    for id in state.watches.objects().filter(|id| !objects.is_listed(state, *id)) {
+        let class = state.directory.name(id).map_or("", |name| &name.class);
+        *only_watched.entry(class).or_default() += usize::from(!catalog.code.has(class));
+    }
     let built_in = classes.iter().filter(|class| class.is_built_in_at(state.view.version));
     let built_in =
         built_in.map(|it| FoundClass { kind: ClassKind::BuiltIn, interface: it.interface() });
     let summaries = catalog.own_classes().chain(built_in).map(|class| ClassSummary {
         name: class.name().into(),
         kind: class.kind,
-        objects: state.directory.count(class.name()) as u64,
+        objects: (state.directory.count(class.name())
+            - only_watched.get(class.name()).unwrap_or(&0)) as u64,
         former_names: catalog.former_names(class.name()).map(Into::into).collect(),
     });
     let registered = classes.embedded().filter(|interface| !catalog.embedded.contains(interface));
@@ -55,51 +58,55 @@ pub(super) fn classes(state: &State, classes: &Classes) -> ClassList {
     }
 }
 
-/// Lists names, those of the default class first. The first argument selects a class. The second one
-/// is the last pair of the previous reply.
-pub(super) fn names(state: &State, arguments: &Arguments) -> Vec<Listed> {
+/// Lists one page of names. `exists` tells whether a name in the directory is that of an object.
+pub(super) fn names(
+    state: &State,
+    search: &Search,
+    exists: impl Fn(&str, ObjectId) -> bool,
+) -> Vec<Listed> {
     let State { catalog, directory, .. } = state;
-    let selected = Some(text(arguments.positional.first())).filter(|class| !class.is_empty());
-    let after = match arguments.positional.get(1) {
-        Some(Value::List(pair) | Value::Tuple(pair)) => {
-            Some((catalog.resolve(text(pair.first())), text(pair.get(1))))
-        }
-        _ => None,
-    };
+    let Search { class: selected, prefix, after, limit, .. } = search;
+    let after = after.as_ref().map(|it| (catalog.resolve(&it.class), it.name.as_str()));
     let rank = |class| (class != catalog.default_class, class);
     let is_in_worker = |class: &str| !version1::has_hosted_names(state) && catalog.code.has(class);
     let hosted = catalog.code.interfaces.iter().map(|interface| interface.class.as_str());
     let mut classes: Vec<&str> = directory.classes().chain(hosted).collect();
     classes.retain(|class| {
-        selected.is_none_or(|selected| catalog.resolve(selected) == *class)
+        (selected.is_empty() || catalog.resolve(selected) == *class)
             && after.is_none_or(|(last, _)| rank(last) <= rank(class))
     });
     classes.sort_by_key(|class| rank(class));
     classes.dedup();
-    let parts = classes.into_iter().flat_map(|class| {
-        let last = after.filter(|(last, _)| *last == class).map(|(_, name)| name);
-        let names = directory.of_class(class, last.map_or(Bound::Unbounded, Bound::Excluded));
-        let names = names.map(|(name, _)| ObjectName { class: class.into(), name: name.into() });
-        let whole = is_in_worker(class).then(|| Listed::Class(class.into(), last.map(Into::into)));
-        let known = whole.is_none().then_some(names).into_iter().flatten().map(Listed::Object);
-        whole.into_iter().chain(known)
-    });
     // A hosted class may have no objects, so it does not count.
-    let mut known = 0;
-    let fitting = parts.take_while(|part| {
-        known += usize::from(matches!(part, Listed::Object(_)));
-        known <= NAMES_MAX
-    });
-    fitting.collect()
+    let (mut parts, mut room) = (Vec::new(), *limit);
+    for class in classes {
+        let last = after.filter(|(last, _)| *last == class).map(|(_, name)| name);
+        if is_in_worker(class) {
+            parts.push(Listed::Class(class.into(), prefix.clone(), last.map(Into::into)));
+            continue;
+        }
+        let last = last.filter(|last| *last >= prefix.as_str());
+        let start = last.map_or(Bound::Included(prefix.as_str()), Bound::Excluded);
+        let names = directory.of_class(class, start).take_while(|it| it.0.starts_with(prefix));
+        for (name, _) in names.filter(|(_, id)| exists(class, *id)).take(room) {
+            parts.push(Listed::Object(ObjectName { class: class.into(), name: name.into() }));
+            room -= 1;
+        }
+    }
+    parts
+}
+
+/// Lists one page of the names of objects that clients can tell from missing ones.
+pub(super) fn find(state: &State, objects: &Objects, search: &Search) -> Vec<Listed> {
+    names(state, search, |class, id| state.catalog.code.has(class) || objects.is_listed(state, id))
 }
 
 /// Returns the result for [`names`] of objects in this process.
 pub(super) fn pairs(names: Vec<Listed>) -> Value {
-    let pairs = names.into_iter().map(|part| match part {
-        Listed::Object(ObjectName { class, name }) => Value::Tuple(vec![class.into(), name.into()]),
+    search::page(names.into_iter().map(|part| match part {
+        Listed::Object(object) => object,
         Listed::Class(..) => unreachable!("the worker lists hosted classes"),
-    });
-    Value::List(pairs.collect())
+    }))
 }
 
 /// Describes an object of that class, with its holders and waiters.
@@ -191,9 +198,4 @@ fn describe_party(state: &State, session: SessionId, since: Since) -> Value {
 /// A dict with these keys.
 fn as_dict(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Map(fields.into_iter().map(|(word, value)| (Value::from(word), value)).collect())
-}
-
-/// Returns the str in an argument; an empty one for any other value.
-fn text(value: Option<&Value>) -> &str {
-    if let Some(Value::Str(text)) = value { text } else { "" }
 }

@@ -160,7 +160,7 @@ pub(super) fn commit(
         if let HostedStep::Query(_, query) = step
             && let Query::Names(parts, _) = &mut **query
         {
-            for Listed::Class(class, _) | Listed::Object(ObjectName { class, .. }) in parts {
+            for Listed::Class(class, ..) | Listed::Object(ObjectName { class, .. }) in parts {
                 *class = at.state.catalog.resolve(class).into();
             }
         }

@@ -173,6 +173,11 @@ impl Watches {
     }
 
     /// Returns the number of watchers of that object.
+    /// Returns the objects that have watchers.
+    pub(super) fn objects(&self) -> impl Iterator<Item = ObjectId> {
+        self.watched.keys().copied()
+    }
+
     pub(super) fn count(&self, object: ObjectId) -> usize {
         self.watched.get(&object).map_or(0, |watch| watch.watchers.len())
     }

@@ -198,8 +198,8 @@ pub enum Query {
 pub enum Listed {
     /// This name.
     Object(ObjectName),
-    /// The names of a hosted class in order. If there is a second text, only those after it.
-    Class(String, Option<String>),
+    /// The names of a hosted class in order: those with this prefix, and after this name.
+    Class(String, String, Option<String>),
 }
 
 /// The call of a client, as the worker gets it.

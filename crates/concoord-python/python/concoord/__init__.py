@@ -13,7 +13,9 @@ import os
 import sys
 from typing import Any
 
+from concoord._client.existence import exists, remove
 from concoord._client.later import AsyncProxy, BatchProxy
+from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import (
     Party,
     Proxy,
@@ -34,6 +36,7 @@ from concoord._mark import readonly
 __all__ = [
     "AsyncProxy",
     "BatchProxy",
+    "ObjectNames",
     "Party",
     "Proxy",
     "ProxyType",
@@ -46,12 +49,14 @@ __all__ = [
     "cancel_later",
     "close",
     "connect",
+    "exists",
     "get",
     "holders",
     "log_time",
     "object_name",
     "proxy_for",
     "readonly",
+    "remove",
     "remove_self",
     "text",
     "wake",

@@ -16,6 +16,9 @@ from concoord._concoord import SPECIAL_METHODS
 
 INIT = "__concoordinit__"
 CREATE = "__concoordcreate__"
+
+REMOVE = "__concoordremove__"
+"""The method that removes an object."""
 READ_ONLY = "__concoord_readonly__"
 
 COMMAND = "_concoord_command"

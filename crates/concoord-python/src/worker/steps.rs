@@ -222,8 +222,9 @@ impl<'py> Host<'py> {
                     let (class, names): (_, Vec<String>) = match (part, count - pairs.len()) {
                         (_, 0) => break,
                         (Listed::Object(object), _) => (&object.class, vec![object.name.clone()]),
-                        (Listed::Class(class, after), left) => {
-                            (class, host.call_method1("names", (class, after, left))?.extract()?)
+                        (Listed::Class(class, prefix, after), left) => {
+                            let arguments = (class, after, left, prefix);
+                            (class, host.call_method1("names", arguments)?.extract()?)
                         }
                     };
                     let pair = |name| Value::Tuple(vec![class.as_str().into(), Value::Str(name)]);

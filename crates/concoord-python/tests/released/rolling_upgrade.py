@@ -247,3 +247,29 @@ def test_planted_divergence_is_found(cluster, fault):
     with pytest.raises(AssertionError, match=r"diverged|broke"), cluster.load("forward"):
         cluster.replace(0, "new")
     cluster.until(lambda: "objects diverged" in cluster.log(0))
+
+
+def test_objects_are_found_and_removed_at_version_1(cluster: Mixed) -> None:
+    def check() -> None:
+        with contextlib.closing(concoord.Session(cluster.boot)) as session:
+            names = ["e", "e\U0010ffffz", "f", "f1", "f2", "g"]
+            logs = [concoord.proxy.Log(name=name, session=session) for name in names]
+            for log in logs:
+                log.append(1)
+            assert list(session.objects(type(logs[0]), "f")) == ["f", "f1", "f2"]
+            assert list(session.objects(type(logs[0]), "f", "f", limit=1)) == ["f1"]
+            listed = cluster.run("objects", "list", "--prefix=f1", "--json", "-b", cluster.boot)
+            assert [each["name"] for each in json.loads(listed)] == ["f1"]
+            for log in logs:
+                assert [concoord.exists(log), concoord.remove(log)] == [True, True]
+                assert [concoord.exists(log), concoord.remove(log)] == [False, False]
+            assert next(session.objects("depot.Depot")) == ""
+        with concoord.connect(cluster.boot, name="missing") as depot:
+            depot.contents()
+            assert not concoord.exists(depot)
+
+    check()
+    cluster.replace(0, "new")
+    cluster.replace(1, "new")
+    cluster.stop(2, signal.SIGKILL)
+    check()

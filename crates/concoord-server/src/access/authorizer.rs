@@ -8,8 +8,13 @@ use concoord_protocol::call::{
 };
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, Request};
+use concoord_protocol::operation::Operation;
 
+use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
 use crate::node::replica_handle::ReplicaHandle;
+
+/// Maximum bytes of the arguments of a search, which has four names.
+const SEARCH_BYTES_MAX: usize = 5 * NAME_BYTES_MAX;
 
 /// The identity of one client connection, and the sessions that it may use.
 pub(crate) struct Authorizer {
@@ -17,6 +22,8 @@ pub(crate) struct Authorizer {
     replica: ReplicaHandle,
     /// The sessions that were opened on this connection, or resumed with their password.
     sessions: RefCell<Vec<SessionId>>,
+    /// `None` if the client may read all objects.
+    listings: Option<Listings>,
 }
 
 /// Why a request is not allowed.
@@ -39,7 +46,29 @@ pub(crate) enum Denial {
 
 impl Authorizer {
     pub(crate) fn new(identity: Identity, replica: ReplicaHandle) -> Self {
-        Self { identity, replica, sessions: RefCell::default() }
+        let listings = match &identity {
+            Identity::Client { rights, .. } if identity.check_all(Right::Read).is_err() => {
+                Some(Listings::new(rights.clone(), replica.clone()))
+            }
+            Identity::Client { .. } | Identity::Replica | Identity::Operator(_) => None,
+        };
+        Self { identity, replica, sessions: RefCell::default(), listings }
+    }
+
+    /// Returns what the core gets for a request that has passed [`Self::check`].
+    pub(crate) fn forward(&self, request: Request) -> Request {
+        match &self.listings {
+            Some(listings) => listings.forward(request),
+            None => request,
+        }
+    }
+
+    /// Checks an answer of the core, before the client gets it.
+    pub(crate) fn filter(&self, answer: Answer) -> Filtered {
+        match &self.listings {
+            Some(listings) => listings.filter(answer),
+            None => Filtered::Answer(answer),
+        }
     }
 
     pub(crate) const fn identity(&self) -> &Identity {
@@ -112,6 +141,9 @@ impl Authorizer {
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
             Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
             Access::Reset => self.check_right(Right::Admin, &call.object, &call.method)?,
+            Access::List if call.method == Operation::ListObjects.method() => {
+                self.check_search(call)?;
+            }
             Access::List => self.identity.check_all(Right::Read)?,
             Access::Quotas => self.identity.check_all(Right::Admin)?,
             Access::Revoke | Access::Code => self.check_operator()?,
@@ -121,6 +153,17 @@ impl Authorizer {
             Some(guard) => self.check_right(Right::Read, &guard.object, "acquire"),
             None => Ok(()),
         }
+    }
+
+    /// Any client may list objects, and gets those that it may read. But if it asks whether another
+    /// one exists, "no" might be wrong.
+    fn check_search(&self, call: &Call) -> Result<(), Denial> {
+        if call.arguments.len() > SEARCH_BYTES_MAX {
+            return Err(Denial::LongName);
+        }
+        let search = search_of(call);
+        let object = ObjectName { class: search.class, name: search.prefix };
+        if search.is_exact { self.check_right(Right::Read, &object, NEEDED_METHOD) } else { Ok(()) }
     }
 
     fn check_right(&self, right: Right, object: &ObjectName, method: &str) -> Result<(), Denial> {

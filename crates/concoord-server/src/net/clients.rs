@@ -22,7 +22,7 @@ use concoord_protocol::message::{
 use concoord_protocol::quota::{ChosenQuotas, Quota};
 use concoord_protocol::value::{Arguments, Value};
 
-use crate::access::{AuditLog, Authorizer, ReplicaKeys, Source};
+use crate::access::{AuditLog, Authorizer, Filtered, ReplicaKeys, Source};
 use crate::net::backup_sender;
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::node::dns_publishers::DnsPublishers;
@@ -255,7 +255,7 @@ impl Clients {
             Request::Call(call) => self.metrics.call_received(call, calls),
             _ => {}
         }
-        self.inbox.post(Event::Request(id, request));
+        self.inbox.post(Event::Request(id, authorizer.forward(request)));
         Ok(())
     }
 
@@ -325,9 +325,14 @@ impl Clients {
     }
 
     /// Queues an answer for the next [`Self::flush`]. Does nothing if the client has disconnected.
-    pub(crate) fn answer(&self, id: ConnectionId, mut answer: Answer) {
+    pub(crate) fn answer(&self, id: ConnectionId, answer: Answer) {
         let connections = self.connections.borrow();
         let Some(client) = connections.get(&id) else { return };
+        let mut answer = match client.authorizer.filter(answer) {
+            Filtered::Answer(answer) => answer,
+            Filtered::Continue(read) => return self.inbox.post(Event::Request(id, read)),
+            Filtered::Dropped => return,
+        };
         if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
             self.metrics.call_answered(sequence, &client.calls);
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use concoord_server::client::{AcquireOptions, CallOptions, Client, Error, Options};
+use concoord_server::client::{AcquireOptions, CallOptions, Client, Error, ObjectName, Options};
 use concoord_server::{Arguments, Node, Value};
 use concoord_test::{SOON, until};
 
@@ -121,4 +121,35 @@ fn client_reaches_its_node_also_if_the_advertised_address_leads_nowhere() {
     let node = serving(site.alone(0).advertise(site.address(1)));
     assert_eq!(node.address(), site.address(1));
     assert_eq!(number(&client(&node), "increment_and_get"), 1);
+}
+
+#[tokio::test]
+async fn both_clients_list_test_and_remove_objects() {
+    let site = Site::new();
+    let node = Node::start(site.alone(0)).unwrap();
+    let tasks = node.async_client(options(QUEUE)).await.unwrap();
+    let threads = node.client(options(QUEUE));
+    let queue = |name: &str| ObjectName { class: QUEUE.into(), name: name.into() };
+    for name in ["a", "b1", "b2", "b3", "c"] {
+        let call = CallOptions { object: Some(queue(name)), ..CallOptions::default() };
+        let (item, timeout) = ([Value::None].into(), options(QUEUE).timeout);
+        tasks.call_as(&call, "put", &item, timeout).await.unwrap();
+    }
+
+    let found: Result<Vec<_>, _> = threads.objects(QUEUE, "b", Some("b1")).collect();
+    assert_eq!(found, Ok(vec![queue("b2"), queue("b3")]));
+    let mut found = tasks.objects(QUEUE, "b", None);
+    assert_eq!(found.next().await, Some(Ok(queue("b1"))));
+    let mut found = found.limit(1);
+    assert_eq!([found.next().await, found.next().await], [Some(Ok(queue("b2"))), None]);
+    let failed: Vec<_> = threads.objects("no.Class", "", None).collect();
+    assert!(matches!(failed[..], [Err(_)]));
+
+    assert_eq!([threads.exists(&queue("a")), threads.exists(&queue("b"))], [Ok(true), Ok(false)]);
+    assert_eq!(
+        [threads.remove(&queue("a")), tasks.remove(&queue("a")).await],
+        [Ok(true), Ok(false)]
+    );
+    assert_eq!(tasks.exists(&queue("a")).await, Ok(false));
+    assert_eq!(tasks.exists(&ObjectName::default()).await, Ok(true));
 }

@@ -347,11 +347,17 @@ impl Calls {
 
         // `acked` covers only earlier calls, so this call is the upper bound.
         let acked = self.sent.first_key_value().map_or(number, |(first, _)| *first);
-        let received = if Operation::of(&new_call.method).is_some_and(Operation::must_bypass_log) {
-            Vec::new()
-        } else {
-            self.take_unacknowledged(acked)
-        };
+        let operation = Operation::of(&new_call.method);
+        if let (Some(Operation::Remove), Some(creation)) = (operation, &new_call.creation) {
+            creation.set_created(None);
+        }
+        // In the log of version 1, a list would also have the objects that are only watched.
+        let received =
+            if operation.is_some_and(|it| it.must_bypass_log() || it == Operation::ListObjects) {
+                Vec::new()
+            } else {
+                self.take_unacknowledged(acked)
+            };
         let sent = SentCall {
             ticket,
             runs_if_abandoned: new_call.runs_if_abandoned,

@@ -17,7 +17,8 @@
 //!
 //! The same proxy and its copies do not repeat this in later sessions of that cluster: an object
 //! that was created with arguments stays until an operator removes it. It may have another limit by
-//! then, since any client may call its `__concoordinit__`.
+//! then, since any client may call its `__concoordinit__`. A proxy that removes its object creates it
+//! again with its next call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,7 +82,8 @@ impl Creation {
     /// Whether the session must create the object before it sends this call.
     pub(super) fn precedes(&self, new_call: &NewCall, cluster: Option<ClusterId>) -> bool {
         let created_in = self.0.created_in.load(Ordering::Relaxed);
-        new_call.method != Operation::Create.method() && cluster != Some(ClusterId(created_in))
+        !matches!(Operation::of(&new_call.method), Some(Operation::Create | Operation::Remove))
+            && cluster != Some(ClusterId(created_in))
     }
 
     /// Returns the [`Operation::Create`] call for the object of `call`.

@@ -2,7 +2,8 @@
 
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::message::HostedStep;
-use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
+use concoord_protocol::value::{Arguments, Exception, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::old_state;
@@ -11,6 +12,7 @@ use crate::machine::catalog::FoundClass;
 use crate::machine::directory::ObjectId;
 use crate::machine::hosted_steps::HostedSteps;
 use crate::machine::objects::Objects;
+use crate::machine::queries;
 use crate::machine::state::State;
 
 /// Deletes an object of any class, except the default object. Returns whether it existed.
@@ -35,6 +37,16 @@ pub(crate) fn remove(
         steps.send_internal(at, HostedStep::Remove(name));
     }
     Some(Ok(Value::Bool(true)))
+}
+
+/// Lists names for a call in the log: without a prefix or a limit, and also those that are only
+/// watched. A call that bypasses the log has the rules of version 2.
+pub(crate) fn list(state: &State, arguments: &Arguments) -> Option<Value> {
+    (!state.has_store()).then(|| {
+        let search = Search::from_arguments(arguments);
+        let search = Search { prefix: String::new(), limit: PAGE_NAMES_MAX, ..search };
+        queries::pairs(queries::names(state, &search, |_, _| true))
+    })
 }
 
 /// Returns a digest of the objects of this process, which takes long. It is 0 with a store, which

@@ -126,8 +126,10 @@ impl HostedObjects {
                 let pair = |class: &str, name: &str| Value::Tuple(vec![class.into(), name.into()]);
                 let pairs = parts.iter().flat_map(|part| match part {
                     Listed::Object(object) => vec![pair(&object.class, &object.name)],
-                    Listed::Class(class, after) => {
-                        let names = self.names_of(class).filter(|it| Some(*it) > after.as_deref());
+                    Listed::Class(class, prefix, after) => {
+                        let names = self
+                            .names_of(class)
+                            .filter(|it| it.starts_with(prefix) && Some(*it) > after.as_deref());
                         names.map(|name| pair(class, name)).collect()
                     }
                 });

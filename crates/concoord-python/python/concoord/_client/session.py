@@ -8,6 +8,7 @@ import time
 import weakref
 from typing import TYPE_CHECKING
 
+from concoord._client.object_names import ObjectNames
 from concoord._concoord import Client
 from concoord._old_names import keep_old_name
 
@@ -75,6 +76,22 @@ class Session:
     def number(self) -> int | None:
         """The number of the session in the cluster, or `None` if no session is open."""
         return self._client.health()[2]
+
+    def objects(
+        self,
+        cls: Callable[..., object] | str,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> ObjectNames:
+        """Return the names of the objects of a class in order, for `for` or `async for`.
+
+        `cls` is a hosted class, any proxy class, or a dotted name. The names start with `prefix`,
+        and come after the name `after`. There are at most `limit`, and only those that the token
+        may read. An object that is created or removed during the loop may be listed or not. Each
+        other one is listed once.
+        """
+        return ObjectNames(self._client, cls, prefix, after, limit)
 
     def close(self) -> None:
         """End the session, for all proxies that share it."""

@@ -12,7 +12,7 @@ from concoord._host import waits as _waits
 from concoord._host.atomic_host import AtomicHost
 from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy
-from concoord._interface import CREATE, module_name
+from concoord._interface import CREATE, REMOVE, module_name
 from concoord._records import check_argument
 from concoord.exception import BlockingReturn, UnblockingReturn
 
@@ -55,11 +55,23 @@ class LocalObjects:
             self._call(key, CREATE, **arguments)
         return cast("T", _Proxy(cls, functools.partial(self._call, key)))
 
-    def names(self, cls: type) -> list[str]:
-        """Return the names of the objects of a class, in order."""
+    def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
+        """Return the names of the objects of a class in order, as `Session.objects` does."""
         class_name, _ = self._key(cls, "")
         with _Isolated(self._host):
-            return self._host.names(class_name, None, self._host.count(class_name))
+            return self._host.names(class_name, after, self._host.count(class_name), prefix)
+
+    def exists(self, cls: type, name: str = "") -> bool:
+        """Return whether an object exists."""
+        with _Isolated(self._host):
+            return self._host.exists(*self._key(cls, name))
+
+    def remove(self, cls: type, name: str = "") -> bool:
+        """Remove an object with its timers. Return whether it existed."""
+        key = self._key(cls, name)
+        with _Isolated(self._host):
+            self._begin(key, REMOVE)
+            return self._host.remove(*key)
 
     def advance(self, seconds: float = 0, **units: float) -> None:
         """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`."""

@@ -176,14 +176,16 @@ class Objects:
                 return
             start, count = keys[-1] + b"\0", min(8 * count, PAGE_KEYS)
 
-    def names(self, class_name: str, start: bytes, count: int) -> list[str]:
-        """Return the names of the first objects of a class whose keys are not below `start`."""
-        stored = (key[1:].decode() for key in self.stored_keys(class_name, OBJECT, start))
+    def names(self, class_name: str, start: bytes, count: int, prefix: str = "") -> list[str]:
+        """Return the first names with a prefix in a class, whose keys are not below `start`."""
+        keys = self.stored_keys(class_name, OBJECT + prefix.encode(), start)
+        stored = (key[1:].decode() for key in keys)
         unchanged = (name for name in stored if (class_name, name) not in self.changed)
         changed = [
             name
             for (of, name), loaded in self.changed.items()
-            if of == class_name and loaded.instance is not None and OBJECT + name.encode() >= start
+            if of == class_name and name.startswith(prefix) and loaded.instance is not None
+            if OBJECT + name.encode() >= start
         ]
         return sorted([*itertools.islice(unchanged, count), *changed])[:count]
 

@@ -289,10 +289,10 @@ class StoreHost(Host):
             return changed.instance is not None
         return self._records.keys(class_name, key, key, 1) == [key]
 
-    def names(self, class_name: str, after: str | None, count: int) -> list[str]:
-        """Return the first names of the objects of a class, or those after a name."""
+    def names(self, class_name: str, after: str | None, count: int, prefix: str = "") -> list[str]:
+        """Return the first names with a prefix of the objects of a class, or those after a name."""
         start = b"" if after is None else OBJECT + after.encode() + b"\0"
-        return self._objects.names(class_name, start, count)
+        return self._objects.names(class_name, start, count, prefix)
 
     def count(self, class_name: str) -> int:
         """Return the number of objects of a class."""

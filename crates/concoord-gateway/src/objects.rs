@@ -1,0 +1,92 @@
+//! Lists objects, tests whether one exists, and removes it.
+
+use std::time::Duration;
+
+use concoord::{Arguments, CallOptions, ObjectName, Value};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
+use hyper::http::request::Parts;
+use serde_json::{Value as Json, json};
+
+use crate::problem::{Problem, ProblemKind};
+use crate::request::{header, parameters};
+use crate::tokens::TokenClient;
+
+/// Returns one page of objects. It is shorter than the limit only at the end.
+pub(crate) async fn list(
+    head: &Parts,
+    token_client: &TokenClient,
+    timeout: Duration,
+) -> Result<Json, Problem> {
+    let names = ["class", "prefix", "after", "limit", "after_class", "after_name"];
+    let [class, prefix, after, limit, after_class, after_name] = parameters(head, names)?;
+    let has_pair = after_class.is_some() || after_name.is_some();
+    if class.is_some() && has_pair || class.is_none() && after.is_some() {
+        let text = "with `class` use `after`, and without it `after_class` and `after_name`";
+        return Err(ProblemKind::BadRequest.with(text));
+    }
+    let class = match class {
+        Some(class) => dotted(token_client, &class).await?,
+        None => String::new(),
+    };
+    let mut search = Search::new(&class, &prefix.unwrap_or_default(), after.as_deref());
+    if let Some(class) = after_class {
+        search.after = Some(ObjectName { class, name: after_name.unwrap_or_default() });
+    }
+    search.limit = match limit.map(|limit| limit.parse()) {
+        None => PAGE_NAMES_MAX,
+        Some(Ok(limit @ 1..=PAGE_NAMES_MAX)) => limit,
+        Some(_) => {
+            let text = format!("limit must be a number from 1 to {PAGE_NAMES_MAX}");
+            return Err(ProblemKind::BadRequest.with(text));
+        }
+    };
+    let (mut found, mut objects) = (token_client.client.search(search, timeout), Vec::new());
+    while let Some(ObjectName { class, name }) = found.next().await.transpose()? {
+        objects.push(json!({ "class": class, "name": name }));
+    }
+    Ok(objects.into())
+}
+
+/// Tests whether an object exists.
+pub(crate) async fn exists(
+    head: &Parts,
+    token_client: &TokenClient,
+    class: &str,
+    timeout: Duration,
+) -> Result<Json, Problem> {
+    let ObjectName { class, name } = object(head, token_client, class).await?;
+    let found = token_client.client.search(Search::exact(&class, &name), timeout).next().await;
+    Ok(json!({ "exists": found.transpose()?.is_some() }))
+}
+
+/// Removes an object, at most once for each idempotency key.
+pub(crate) async fn remove(
+    head: &Parts,
+    token_client: &TokenClient,
+    class: &str,
+    timeout: Duration,
+) -> Result<Json, Problem> {
+    let object = Some(object(head, token_client, class).await?);
+    let options = CallOptions { object, ..CallOptions::default() };
+    let (client, method) = (&token_client.client, Operation::Remove.method());
+    let arguments = Arguments::default();
+    let existed = match header(head, "Idempotency-Key")? {
+        Some(key) => client.call_once(key, &options, method, &arguments, timeout).await?,
+        None => client.call_as(&options, method, &arguments, timeout).await?,
+    };
+    Ok(json!({ "removed": existed == Value::Bool(true) }))
+}
+
+async fn object(
+    head: &Parts,
+    token_client: &TokenClient,
+    class: &str,
+) -> Result<ObjectName, Problem> {
+    let [name] = parameters(head, ["name"])?;
+    Ok(ObjectName { class: dotted(token_client, class).await?, name: name.unwrap_or_default() })
+}
+
+async fn dotted(token_client: &TokenClient, class: &str) -> Result<String, Problem> {
+    Ok(token_client.classes_with(class).await?.find(class)?.class.clone())
+}

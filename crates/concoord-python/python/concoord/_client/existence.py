@@ -1,0 +1,71 @@
+"""Tests whether the object of a proxy exists, and removes it: for threads and for asyncio."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, overload
+
+from concoord._client.object_names import ObjectNames
+from concoord._client.proxy import Proxy
+from concoord._interface import REMOVE
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from concoord._client import aio
+    from concoord._concoord import Client
+
+
+@overload
+def exists(proxy: aio.Proxy) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+@overload
+def exists(proxy: object) -> bool: ...
+def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
+    """Return whether the object of a proxy exists. For a proxy of `concoord.aio`, `await` it.
+
+    This does not create the object. A built-in object in its initial state, such as a free lock or
+    an empty map, does not exist, unless it was created with arguments or with the cluster.
+    """
+    client, class_name = _parts(proxy)
+    if isinstance(proxy, Proxy):
+        return bool(list(_search(client, class_name or client.interface()[0])))
+    return _awaited_exists(client, class_name)
+
+
+async def _awaited_exists(client: Client, class_name: str) -> bool:
+    import asyncio  # other programs start faster without it
+
+    class_name = class_name or (await asyncio.to_thread(client.interface))[0]
+    return bool([name async for name in _search(client, class_name)])
+
+
+def _search(client: Client, class_name: str) -> ObjectNames:
+    return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - of this package
+
+
+@overload
+def remove(proxy: aio.Proxy) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+@overload
+def remove(proxy: object) -> bool: ...
+def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
+    """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
+
+    Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable: its next call
+    finds a new object.
+    """
+    client, _ = _parts(proxy)
+    if isinstance(proxy, Proxy):
+        return bool(client.call(REMOVE))
+    from concoord._client.loop_calls import call  # it imports asyncio
+
+    return call(client, REMOVE, (), {})
+
+
+def _parts(proxy: object) -> tuple[Client, str]:
+    """Return the client of a proxy, and its class. That is empty for the default class."""
+    if not isinstance(proxy, Proxy):
+        from concoord._client import aio  # it imports asyncio
+
+        if not isinstance(proxy, aio.Proxy):
+            message = f"expected a proxy, not {type(proxy).__name__}"
+            raise TypeError(message)
+    return proxy._client, proxy._class  # noqa: SLF001 - of this package

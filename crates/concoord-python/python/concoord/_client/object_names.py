@@ -1,0 +1,124 @@
+"""Lists objects page by page. `search.rs` in `concoord-protocol` describes the calls."""
+
+from __future__ import annotations
+
+import collections
+import functools
+import sys
+from typing import TYPE_CHECKING, Any
+
+from concoord._interface import module_name
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from concoord._concoord import Client
+
+LIST = "__concoordobjects__"
+
+
+class ObjectNames:
+    """The names of objects in order, for `for` or `async for`. It reads each page when needed."""
+
+    __slots__ = ("_after", "_class", "_client", "_is_exact", "_left", "_page", "_prefix")
+
+    def __init__(
+        self,
+        client: Client,
+        cls: object,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> None:
+        """Take the arguments of `Session.objects`."""
+        if not isinstance(prefix, str) or not isinstance(after, str | None):
+            message = "prefix and after must be str"
+            raise TypeError(message)
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            message = f"limit must be None or a whole number from 0 on, not {limit!r}"
+            raise ValueError(message)
+        self._class = _dotted_name(cls)
+        # The cluster refuses the call if it lacks this class.
+        self._client = client.object(_proxy_class(self._class), "")
+        self._prefix, self._is_exact = prefix, False
+        self._after = max(after or "", _before(prefix)) if prefix else after
+        self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
+        self._page: collections.deque[str] = collections.deque()
+
+    @classmethod
+    def _exact(cls, client: Client, class_name: str, name: str) -> Self:
+        """Return only this name, if its object exists."""
+        names = cls(client, class_name, name, limit=1)
+        names._is_exact = True
+        return names
+
+    def __iter__(self) -> Self:
+        """Return the iterator itself."""
+        return self
+
+    def __next__(self) -> str:
+        """Return the next name."""
+        while self._left and not self._page:
+            self._advance(self._client.call(LIST, *self._arguments()))
+        if not self._page:
+            raise StopIteration
+        return self._page.popleft()
+
+    def __aiter__(self) -> Self:
+        """Return the iterator itself."""
+        return self
+
+    async def __anext__(self) -> str:
+        """Return the next name, and let other tasks run while a page is read."""
+        from concoord._client.loop_calls import call  # it imports asyncio
+
+        while self._left and not self._page:
+            arguments = self._arguments()
+            page = await call(self._client, LIST, arguments, {})
+            # Another task may have read the same page meanwhile.
+            if arguments == self._arguments():
+                self._advance(page)
+        if not self._page:
+            raise StopAsyncIteration
+        return self._page.popleft()
+
+    def _arguments(self) -> tuple[Any, ...]:
+        after = None if self._after is None else (self._class, self._after)
+        return self._class, after, self._prefix, self._left, self._is_exact
+
+    def _advance(self, page: list[tuple[str, str]]) -> None:
+        # Release 2.0 ignores the prefix and the limit.
+        names = [name for _, name in page if self._matches(name)][: self._left]
+        self._page.extend(names)
+        self._left -= len(names)
+        self._after = last = page[-1][1] if page else None
+        if last is None or (last > self._prefix and not self._matches(last)):
+            self._left = 0
+
+    def _matches(self, name: str) -> bool:
+        return name == self._prefix if self._is_exact else name.startswith(self._prefix)
+
+
+def _dotted_name(cls: object) -> str:
+    """Return the name under which the cluster knows a class, or the class of a proxy class."""
+    name = cls
+    if isinstance(cls, type):
+        is_proxy = any(base.__module__.startswith("concoord._client.") for base in cls.__mro__)
+        name = getattr(cls, "_class", "") if is_proxy else f"{module_name(cls)}.{cls.__qualname__}"
+    if not isinstance(name, str) or not name:
+        message = f"expected a class, a proxy class or a name such as 'bank.Account', not {cls!r}"
+        raise TypeError(message)
+    return name
+
+
+@functools.lru_cache
+def _proxy_class(class_name: str) -> type:
+    """Return as much of a proxy class as `Client` needs."""
+    return type(class_name.rpartition(".")[2], (), {"_class": class_name})
+
+
+def _before(text: str) -> str:
+    """Return a text just before this one: only names with U+10FFFF lie between them."""
+    # Surrogates can't be sent.
+    previous = 0xD7FF if text[-1] == "\ue000" else ord(text[-1]) - 1
+    return text[:-1] if previous < 0 else text[:-1] + chr(previous) + chr(sys.maxunicode)
