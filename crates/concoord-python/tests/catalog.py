@@ -7,6 +7,7 @@ import enum
 import functools
 import random
 import uuid
+import warnings
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
@@ -109,6 +110,28 @@ class Hashed(BaseModel, revalidate_instances="never"):
     pin: Annotated[str, Field(max_length=4), AfterValidator(lambda it: f"hash({it})")]
 
 
+with warnings.catch_warnings():
+    warnings.simplefilter("ignore")
+
+    class Old(BaseModel):
+        """It has the validators of pydantic 1."""
+
+        low: int
+        high: list[int]
+
+        @pydantic.validator("high")
+        @classmethod
+        def extend(cls, high: list[int]) -> list[int]:
+            return _append(high)
+
+        @pydantic.root_validator(skip_on_failure=True)
+        @classmethod
+        def in_order(cls, values: dict[str, Any]) -> dict[str, Any]:
+            if values["low"] > values["high"][0]:
+                raise ValueError("low is too high")
+            return values
+
+
 class Cat(BaseModel):
     kind: Literal["cat"] = "cat"
 
@@ -173,6 +196,11 @@ class Slot:
 @attrs.define(slots=False)
 class Loose:
     items: list[Item] = attrs.Factory(list)
+
+
+@attrs.define
+class TooHeavyError(Exception):
+    grams: int
 
 
 Wide = pydantic.create_model("Wide", **{f"field_{number}": (int, 0) for number in range(40)})

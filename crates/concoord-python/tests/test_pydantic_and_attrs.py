@@ -26,6 +26,7 @@ from catalog import (
     Login,
     Loose,
     Meeting,
+    Old,
     Open,
     Order,
     Page,
@@ -38,6 +39,7 @@ from catalog import (
     Sku,
     Slot,
     Tags,
+    TooHeavyError,
 )
 from dev import CONCOORD
 from frames import WorkerProcess
@@ -65,6 +67,7 @@ VALUES = [
     Open(type="a", more=[PEN], copy=1),
     Login(password="abc", roles="a,b", marks=[1], settings='{"a": 1}', token="YQ=="),
     Hashed(pin="1234"),
+    Old(low=1, high=[2]),
     Site(url="https://example.org/a", key="abc", quota="1KiB", size="l", pet=Dog()),
     pydantic.SecretBytes(b"a"),
     Entry(amount=1, memo="a"),
@@ -152,6 +155,7 @@ def test_generic_model_with_an_argument_that_has_no_name_arrives_as_its_origin(s
         (Page[int].model_construct(items=["a"]), ("int_type", ("items", 0))),
         (Tags.model_construct(["too long"]), ("string_too_long", (0,))),
         (Login.model_construct(password="a", roles=[]), ("string_too_short", ("password",))),
+        (Old.model_construct(low=3, high=[2]), ("value_error", ())),
         (Even.model_construct(number=1), ("odd", ("number",))),
         (built(Closed, name="a", more=1), ("extra_forbidden", ("more",))),
         (built(Plugin, target="this"), ("callable_type", ("target",))),
@@ -167,6 +171,16 @@ def test_method_does_not_run_with_an_invalid_model(shop: Any, value: Any, expect
         shop.keep(value)
     assert problems(raised) == [expected]
     assert shop.all() == []
+
+
+def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        shop.keep(Order.model_construct(items=[PEN], limit=0))
+    assert 'revalidate_instances="never"' in raised.value.__notes__[0]
+
+
+def test_exception_of_attrs_keeps_its_fields(shop: Any) -> None:
+    assert shop.echo(TooHeavyError(3))[1].grams == 3
 
 
 def test_method_does_not_run_with_an_invalid_attrs_instance(shop: Any) -> None:

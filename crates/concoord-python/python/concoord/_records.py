@@ -152,7 +152,8 @@ def serialize_exception(
         if base.__module__ == "builtins" and issubclass(base, Exception) and base is not Exception:
             bases += [] if any(issubclass(each, base) for each in bases) else [base]
     names = [] if cls in bases else [base.__name__ for base in bases]
-    return module_name(cls), cls.__qualname__, args, names, list(vars(error).items())
+    slots = [] if is_old_worker() else attrs_classes.slots(error)
+    return module_name(cls), cls.__qualname__, args, names, [*vars(error).items(), *slots]
 
 
 def deserialize_exception(
@@ -179,7 +180,10 @@ def deserialize_exception(
     if instance is None:
         return RemoteError._of(module, name, args, traceback, tuple(bases), dict(attributes))  # noqa: SLF001
     for attribute, value in attributes:
-        _add(instance, attribute, value)
+        if attrs_classes.is_field(type(instance), attribute) and not is_old_worker():
+            object.__setattr__(instance, attribute, value)
+        else:
+            _add(instance, attribute, value)
     return instance
 
 

@@ -37,6 +37,19 @@ def parts(value: Any) -> tuple[Attributes, Attributes]:
     return compared, [*others, (BUILT, [])]
 
 
+def slots(error: BaseException) -> Attributes:
+    """Return the fields of an exception that are not in its `__dict__`."""
+    names = [field.name for field in getattr(type(error), "__attrs_attrs__", ())]
+    return [
+        (it, getattr(error, it)) for it in names if it not in vars(error) and hasattr(error, it)
+    ]
+
+
+def is_field(cls: type, name: str) -> bool:
+    """Return whether attrs has defined a field of that name."""
+    return any(field.name == name for field in getattr(cls, "__attrs_attrs__", ()))
+
+
 def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create an instance, or return `None` if the class has other fields.
 

@@ -34,6 +34,11 @@ _CHILDREN = frozenset({
 _ONLY_FOR_INPUT = frozenset({"validation_alias", "on_error", "now_op", "serialization", "metadata"})
 """`now_op` is among them, since a date does not stay in the future."""
 
+_ADVICE = (
+    "ConCoord checks each model in the arguments of a call. If the validators of this one turn "
+    'valid input into invalid fields, give its class revalidate_instances="never"'
+)
+
 _IMPORTS = "import_string"
 _READ_FILES = frozenset({"validate_file", "validate_directory", "validate_new", "validate_socket"})
 
@@ -61,7 +66,12 @@ def check(instance: Any, values: Values) -> None:
     values = {name: it for name, it in values.items() if not checker.is_exempt(name, it)}
     if checker.runs_user_code:
         instance, values = copy.deepcopy((instance, values))
-    checker.validate(instance, values)
+    try:
+        checker.validate(instance, values)
+    except sys.modules["pydantic_core"].ValidationError as error:
+        if checker.runs_user_code:
+            vars(error)["__notes__"] = [_ADVICE]
+        raise
 
 
 @functools.lru_cache(maxsize=1024)
@@ -109,8 +119,10 @@ class _Checker:
         if schema["type"] == "definitions":
             schema, definitions = schema["schema"], schema["definitions"]
         by_reference = {each["ref"]: each for each in definitions}
-        # The validators of the whole model are around the schema of its class, and inside of it.
+        # A `model_validator` is around the schema of the class, and gets the instance. A
+        # `root_validator` is inside of it, and gets the fields.
         after: list[Schema] = []
+        around: list[Schema] = []
         config: Schema = {}
         while schema["type"] not in {"model-fields", "dataclass-args"}:
             if schema["type"] == "definition-ref":
@@ -118,6 +130,8 @@ class _Checker:
                 continue
             if schema["type"] == "function-after":
                 after.append(schema)
+            elif schema["type"] in {"model", "dataclass"}:
+                around, after = after, []
             config, is_root = schema.get("config", config), schema.get("root_model")
             # A class with a schema of its own may have no fields in it.
             schema = schema.get("schema", {"type": "model-fields", "fields": {}})
@@ -126,7 +140,7 @@ class _Checker:
         self._is_root = getattr(cls, "__pydantic_root_model__", False)
         self._unchecked: set[str] = set()
         if schema["type"] == "dataclass-args":
-            schema = self._as_model_fields(schema)
+            schema, after = self._as_model_fields(schema), []
         fields = {"root": {"schema": schema}} if self._is_root else schema["fields"]
         declared = getattr(cls, "model_fields", None) or getattr(cls, "__pydantic_fields__", {})
         self._defaults = {
@@ -134,8 +148,11 @@ class _Checker:
             for name, field in fields.items()
             if name in declared and (self._is_root or _has_default(field["schema"]))
         }
-        whole = _after(lambda _: self._instances[-1], self._derive(schema))
+        whole = self._derive(schema)
         for each in reversed(after):
+            whole = self._derive_function({**each, "schema": whole})
+        whole = _after(lambda _: self._instances[-1], whole)
+        for each in reversed(around):
             whole = self._derive_function({**each, "schema": whole})
         derived = [{**self._derive(each), "ref": each["ref"]} for each in definitions]
         self._validator = sys.modules["pydantic_core"].SchemaValidator(
@@ -234,6 +251,8 @@ def _function(schema: Schema) -> Any:
 def _is_own(function: Any) -> bool:
     """Return whether a function is part of pydantic. These accept their own output."""
     module = getattr(function, "__module__", None) or ""
+    if module.endswith("._decorators_v1"):
+        return False  # it wraps a validator of the user
     return module.startswith("pydantic.") or isinstance(function, operator.attrgetter)
 
 
