@@ -1,4 +1,4 @@
-"""Calls that take items from queues, and are cancelled or interrupted."""
+"""Calls that take items from queues, and are cancelled, interrupted or killed."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import random
 import signal
+import subprocess
+import sys
 import threading
 import time
 from typing import TYPE_CHECKING, Any
@@ -118,6 +120,23 @@ def test_item_of_an_interrupted_call_is_put_back(
             resume.join()
         taken = getattr(queue, take)()
         assert (taken[1] if proxy is LockingQueue else taken) == "job"
+
+
+def test_leased_item_of_a_killed_process_goes_to_the_next_one() -> None:
+    program = (
+        "import os, sys; from concoord.proxy import LockingQueue\n"
+        "queue = LockingQueue(sys.argv[1])\n"
+        "print(queue.get()[1], flush=True)\n"
+        "os.kill(os.getpid(), 9)"
+    )
+    options = ["--session-timeout", "3"]
+    with Cluster(1, options=options) as cluster, LockingQueue(cluster.address) as queue:
+        queue.put("job")
+        command = [sys.executable, "-c", program, cluster.address]
+        killed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+        assert (killed.returncode, killed.stdout) == (-signal.SIGKILL, "job\n")
+        token, item = queue.get(timeout=20)
+        assert (item, queue.consume(token), len(queue)) == ("job", True, 0)
 
 
 def test_closing_a_client_loses_no_item_of_a_cancelled_task(cluster: Cluster) -> None:

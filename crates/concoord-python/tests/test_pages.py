@@ -122,6 +122,17 @@ def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
     assert run(examples, "bank.Account", folder / "example.py") == "4\n"
 
 
+def test_guide_to_a_service_shows_the_code_of_its_example() -> None:
+    files = {file.name: file.read_text() for file in ROOT.glob("examples/service/*.py")}
+    shown = blocks("docs/guide/service.md", "python")
+    assert [block for block in shown if not any(block in text for text in files.values())] == []
+    for text in files["accounts.py"], files["api.py"]:
+        # The page omits only the docstring and the imports.
+        for node in ast.parse(text).body[1:]:
+            if not isinstance(node, (ast.Import, ast.ImportFrom)):
+                assert ast.get_source_segment(text, node) in "".join(shown)
+
+
 def test_tests_of_the_guide_pass(folder: Path) -> None:
     (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)

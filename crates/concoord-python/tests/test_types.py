@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from dev import ROOT
 
 HERE = Path(__file__).parent
 
@@ -23,7 +24,8 @@ Reports = dict[tuple[str, int], dict[str, str]]
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Collect all programs in one folder, so that each checker runs once."""
     folder = tmp_path_factory.mktemp("types")
-    for file in [*HERE.glob("types/*.py"), *HERE.glob("golden/*proxy.py*")]:
+    example = ROOT.glob("examples/service/*.py*")
+    for file in [*HERE.glob("types/*.py"), *HERE.glob("golden/*proxy.py*"), *example]:
         shutil.copy(file, folder)
     # The stub of `Shapes` imports from this module, which has errors on purpose.
     shapes = (HERE / "shapes.py").read_text()

@@ -111,3 +111,16 @@ async def not_generated_for_asyncio() -> None:
     door = aio.proxy_for(rooms.Door)(session=room)
     await door.close(force=await door.state() == "open")
     await aio.proxy_for(rooms.Guard)(session=room).watch("front")
+
+
+def found(session: concoord.Session, room: Room) -> None:
+    plain = concoord.proxy_for(rooms.Room)
+    for cls in rooms.Room, Room, plain, Map, "rooms.Room":
+        assert_type(list(session.objects(cls, prefix="a", limit=3)), list[str])
+    assert_type((concoord.exists(room), concoord.remove(plain(session=session))), tuple[bool, bool])
+
+
+async def found_with_asyncio(session: concoord.Session, room: AsyncRoom) -> None:
+    assert_type([name async for name in session.objects(AsyncRoom, after="a")], list[str])
+    plain = aio.proxy_for(rooms.Room)(session=session)
+    assert_type((await concoord.exists(room), await concoord.remove(plain)), tuple[bool, bool])
