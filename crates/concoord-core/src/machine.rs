@@ -17,6 +17,7 @@ mod calls;
 mod catalog;
 mod directory;
 mod encoding;
+mod guards;
 mod hosted_steps;
 mod idempotency;
 mod objects;
@@ -362,10 +363,18 @@ impl Machine {
 
 /// Reads.
 impl Machine {
-    /// Whether a call only reads.
+    /// Whether a call only reads, and so needs no entry.
     pub(crate) fn is_read_only(&self, call: &Call) -> bool {
         match Operation::of(&call.method) {
             Some(operation) => operation.is_read_only(),
+            // Overdue timers of a hosted object may end its token, and only a step fires them. This
+            // replica may not know yet that the cluster has the class.
+            None if call.guard.as_ref().is_some_and(|guard| {
+                self.class(&guard.object.class).is_none_or(FoundClass::is_hosted)
+            }) =>
+            {
+                false
+            }
             None => self
                 .interface_for_client(&call.object.class)
                 .is_some_and(|it| it.is_read_only(&call.method)),
@@ -404,7 +413,7 @@ impl Machine {
     /// Turns a read of a hosted object into a request for the worker.
     pub(crate) fn hosted_read(&mut self, call: Call) -> HostedCall {
         let step = calls::hosted_read(&self.state, &self.objects, call);
-        HostedCall { number: self.next_number(), step }
+        HostedCall { number: self.next_number(), first_token: 0, step }
     }
 }
 

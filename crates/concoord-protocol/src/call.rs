@@ -126,6 +126,14 @@ pub struct Guard {
     pub token: u64,
 }
 
+impl Guard {
+    /// Returns the refusal of a call whose guard has failed.
+    #[must_use]
+    pub fn refusal(&self) -> Refusal {
+        Refusal::Fenced { object: self.object.to_string(), token: self.token }
+    }
+}
+
 /// Identifies a call across sessions. Of all calls with the same key and client name, only the
 /// first one runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

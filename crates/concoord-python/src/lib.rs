@@ -47,7 +47,7 @@ mod _concoord {
     #[pymodule_export]
     use super::value::{decode, encode, plain_json};
     #[pymodule_export]
-    use super::worker::{Records, Worker};
+    use super::worker::{Records, Worker, first_token, running_caller};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

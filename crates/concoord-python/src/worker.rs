@@ -7,6 +7,7 @@
 
 mod growth;
 mod records;
+mod running;
 mod saving;
 mod socket;
 mod steps;
@@ -33,6 +34,7 @@ use rustix::process::Signal;
 
 use self::growth::Growth;
 pub(crate) use self::records::Records;
+pub(crate) use self::running::{first_token, running_caller};
 use self::saving::Snapshot;
 use self::socket::{READ_BYTES, is_gone, receive};
 use self::steps::Host;
@@ -182,6 +184,8 @@ impl<'py> Service<'py> {
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.begin(version, &calls)?;
                 let skips_first = calls.first().is_some_and(|call| call.step.is_skipped());
+                // Timers fire first, and may issue fencing tokens.
+                running::set_first_token(calls.first().map_or(0, |call| call.first_token));
                 let begin = intern!(self.host.object.py(), "begin");
                 self.host.object.call_method1(begin, (index, time_ms, clock_ms, skips_first))?;
                 return self.apply_all(&calls);
@@ -189,9 +193,10 @@ impl<'py> Service<'py> {
             ToWorker::Read { time_ms, version, calls } => {
                 self.begin(version, &calls)?;
                 self.host.object.call_method1("begin_read", (time_ms,))?;
-                for HostedCall { number, step } in &calls {
+                for HostedCall { number, step, .. } in &calls {
                     self.flush_if_due()?;
-                    self.add(StepProgress::Ended(*number, self.host.read(step)?))?;
+                    let outcome = running::with_caller(step.call(), || self.host.read(step))?;
+                    self.add(StepProgress::Ended(*number, outcome))?;
                 }
                 self.last_part()?
             }
@@ -317,6 +322,8 @@ impl<'py> Service<'py> {
             self.host.apply(call, &mut progress)?;
             progress.drain(..).try_for_each(|done| self.add(done))?;
         }
+        // A worker that starts from a checkpoint does not know the last step either.
+        running::set_first_token(0);
         write_frame(&self.last_part()?, &mut self.outgoing);
         let take_due = intern!(self.host.object.py(), "take_checkpoint_due");
         if self.has_store

@@ -91,6 +91,16 @@ class CallInfo(NamedTuple):
     thread: int = 0
     of: str = ""
     name: str = ""
+    origin: tuple[str, str, str] = ("web", "host", "program")
+    guard: tuple[str, str, int] | None = None
+
+
+def _context(info: CallInfo) -> bytes:
+    origin = text(b"\1" + b"".join(map(text, info.origin)))
+    if info.guard is None:
+        return origin + b"\0"
+    of, name, token = info.guard
+    return origin + b"\1" + text(of) + text(name) + varint(token)
 
 
 def _step(method: str, info: CallInfo, given) -> bytes:
@@ -107,16 +117,17 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "skipped end of session": varint(11) + b"\1" + varint(info.session),
     }
     kind = varint({"__concoordcreate__": 1, "delete object": 8}.get(method, 0))
-    rest = varint(info.thread) + name + text(method) + text(arguments(*given))
+    rest = varint(info.thread) + name + text(method) + text(arguments(*given)) + _context(info)
     return steps.get(method, kind + call + rest)
 
 
 def _calls(calls, of: str) -> bytes:
+    """Encode `HostedCall`s. The number of each is also its first fencing token."""
     out = varint(len(calls))
     for number, (method, *given) in calls:
         info = given.pop() if given and isinstance(given[-1], CallInfo) else CallInfo()
         info = info._replace(sequence=info.sequence or number, of=info.of or of)
-        out += varint(number) + _step(method, info, given)
+        out += varint(number) + varint(number) + _step(method, info, given)
     return out
 
 
@@ -210,8 +221,13 @@ def migrate_page(page: bytes) -> Restore:
     return made
 
 
-CANCELLED = 7
-"""The number of `Refusal::Cancelled`."""
+FENCED, CANCELLED = 6, 7
+"""The numbers of `Refusal::Fenced` and `Refusal::Cancelled`."""
+
+
+class Fenced(NamedTuple):
+    object: str
+    token: int
 
 
 class Raised(NamedTuple):
@@ -284,6 +300,8 @@ class Reader:
         kind = self.varint()
         if kind == CANCELLED:
             return Refused(kind, b"")
+        if kind == FENCED:
+            return Fenced(self.text(), self.varint())
         # In these tests, only the time of the next timer follows. Skip it.
         refused = Refused(kind, bytes(self.data))
         self.data = b"\0"

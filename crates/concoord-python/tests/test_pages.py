@@ -31,6 +31,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "booking.py").write_text(blocks("docs/guide/class.md", "python")[0])
     (tmp_path / "bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
     (tmp_path / "people.py").write_text(blocks("docs/guide/models.md", "python")[0])
+    (tmp_path / "editing.py").write_text(blocks("docs/guide/leases.md", "python")[0])
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     return tmp_path
@@ -62,6 +63,7 @@ def test_examples_of_a_readme_print_what_it_shows(
     ("page", "hosted", "chosen"),
     [
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
+        ("docs/guide/leases.md", ["editing.Lease", "editing.Page"], slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
         ("docs/guide/models.md", "people.People", slice(1, None)),
         ("docs/guide/test.md", COUNTER, slice(0, None, 2)),

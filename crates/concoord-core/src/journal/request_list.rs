@@ -98,7 +98,7 @@ impl RequestList {
 
     fn unless_skipped(&self, call: &HostedCall) -> HostedCall {
         if self.skipped.contains(&call.number) {
-            HostedCall { number: call.number, step: call.step.skipped() }
+            HostedCall { step: call.step.skipped(), ..*call }
         } else {
             call.clone()
         }

@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::json_mark::without_mark;
-use concoord_protocol::message::{HostedStep, MethodCall, Query};
+use concoord_protocol::message::{EncodedOrigin, HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::Search;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
@@ -17,7 +17,7 @@ use super::catalog::{Catalog, FoundClass};
 use super::hosted_steps::HostedSteps;
 use super::objects::Objects;
 use super::state::State;
-use super::{queries, quota_rules, upgrade_steps, version1, watch_calls};
+use super::{guards, queries, quota_rules, upgrade_steps, version1, watch_calls};
 
 /// What a call asks for.
 #[derive(Clone, Copy)]
@@ -109,9 +109,10 @@ pub(super) fn read(
     call: &Call,
     limit: SizeLimit,
 ) -> Option<Outcome> {
-    let target = check_guard(state, objects, call)
-        .and_then(|()| target(state, &state.catalog, objects, call));
-    Some(match target {
+    if let Err(outcome) = guards::check(state, objects, call) {
+        return Some(outcome);
+    }
+    Some(match target(state, &state.catalog, objects, call) {
         Err(refusal) => Outcome::Refused(refusal),
         Ok(Target::Method(class)) if class.is_hosted() => return None,
         Ok(Target::Method(class)) => {
@@ -138,7 +139,8 @@ fn admit<'a>(
     let is_read_only = || target.as_ref().is_ok_and(|target| target.is_read_only(&call.method));
     let key = call.idempotency_key.filter(|_| !is_read_only());
     let check = |state: &State| {
-        let target = check_guard(state, objects, call).and(target).map_err(Outcome::Refused)?;
+        guards::check(state, objects, call)?;
+        let target = target.map_err(Outcome::Refused)?;
         match target {
             Target::Method(class) | Target::Operation(Operation::Create, Some(class)) => {
                 quota_rules::check(state, objects, class, call).map_or(Ok(target), Err)
@@ -164,15 +166,6 @@ fn unmarked<'a>(state: &State, call: &'a Call) -> Cow<'a, Call> {
     match without_mark(&call.arguments).filter(|_| !version1::ignores_json_mark(state)) {
         Some(arguments) => Cow::Owned(Call { arguments, ..call.clone() }),
         None => Cow::Borrowed(call),
-    }
-}
-
-fn check_guard(state: &State, objects: &Objects, call: &Call) -> Result<(), Refusal> {
-    match &call.guard {
-        Some(guard) if !objects.guards(state, &guard.object, guard.token) => {
-            Err(Refusal::Fenced { object: guard.object.to_string(), token: guard.token })
-        }
-        _ => Ok(()),
     }
 }
 
@@ -233,7 +226,7 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
         return at.refuse(id, refusal);
     }
     at.state.sessions.start(id.session, id.sequence);
-    let call = method_call(id, class.name(), call);
+    let call = method_call(at.state, class.name(), call);
     let step = match quota_rules::refusal(at.state) {
         Some(refusal) => HostedStep::WithoutCreation(call, Box::new(refusal)),
         None if is_create => HostedStep::Create(call),
@@ -267,7 +260,7 @@ fn host_operation(
     at.state.sessions.start(call.session, call.sequence);
     let step = match class.filter(|_| operation == Operation::Remove) {
         Some(class) => {
-            let call = method_call(call.id(), class.name(), call);
+            let call = method_call(at.state, class.name(), call);
             if let Some(watched) = at.state.find(&call.object) {
                 objects.remove(at, watched, &call.object);
             }
@@ -301,7 +294,7 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
         Query::Describe(outcome_of(described), raised(queries::no_object(name)))
     });
     let class = state.catalog.resolve(&name.class).to_owned();
-    let call = method_call(call.id(), &class, call);
+    let call = method_call(state, &class, call);
     match query {
         Some(query) => HostedStep::Query(call, Box::new(query)),
         None => HostedStep::Call(call),
@@ -309,12 +302,19 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
 }
 
 /// Returns a call as the worker gets it: with the present name of its class.
-fn method_call(id: CallId, class: &str, call: Call) -> MethodCall {
-    let Call { thread, mut object, method, arguments, .. } = call;
+fn method_call(state: &State, class: &str, call: Call) -> MethodCall {
+    let id = call.id();
+    let Call { thread, mut object, method, arguments, guard, .. } = call;
     if object.class != class {
         object.class = class.into();
     }
-    MethodCall { id, thread, object, method, arguments }
+    let origin = if version1::sends_bare_calls(state) {
+        EncodedOrigin::default()
+    } else {
+        state.sessions.encoded_origin(id.session)
+    };
+    let guard = guards::for_worker(state, guard);
+    MethodCall { id, thread, object, method, arguments, origin, guard }
 }
 
 fn watch(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
-use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
+use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
@@ -58,11 +58,11 @@ impl HostedSteps {
         let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
         let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
         let Some(upgrade) = at.state.upgrade.as_mut().filter(|upgrade| upgrade.is_paused) else {
-            let number = self.add(unfinished);
-            return at.emit(Effect::Host(HostedCall { number, step }));
+            return at.emit(Effect::Host(self.add(unfinished, step)));
         };
         let name_bytes = step.object_mut().map_or(0, |object| object.name.len());
-        upgrade.deferred_bytes += bytes + name_bytes + STEP_BYTES;
+        let context_bytes = step.call().map_or(0, MethodCall::context_bytes);
+        upgrade.deferred_bytes += bytes + name_bytes + context_bytes + STEP_BYTES;
         upgrade.deferred.push((unfinished, Times { time_ms, clock_ms }, step));
         if upgrade.deferred_bytes > DEFERRED_BYTES_MAX {
             self.abort_upgrade(at, UpgradeError::TooManyCalls);
@@ -88,8 +88,8 @@ impl HostedSteps {
         // Each step keeps the times of its original entry, so that no timer overtakes it. The
         // divergence check counts its result under the entry that ends the upgrade.
         for (unfinished, times, step) in deferred {
-            let number = self.add(Unfinished { index: at.index, ..unfinished });
-            at.emit(Effect::HostDeferred(unfinished.index, times, HostedCall { number, step }));
+            let call = self.add(Unfinished { index: at.index, ..unfinished }, step);
+            at.emit(Effect::HostDeferred(unfinished.index, times, call));
         }
         // Timers may have become due, and the migration may have set new ones.
         self.send_internal(at, HostedStep::Wake);
@@ -105,7 +105,7 @@ impl HostedSteps {
         }
     }
 
-    fn add(&mut self, unfinished: Unfinished) -> u64 {
+    fn add(&mut self, unfinished: Unfinished, step: HostedStep) -> HostedCall {
         let last = self.unfinished.last_key_value();
         debug_assert!(
             last.is_none_or(|(_, last)| last.step < unfinished.step),
@@ -115,7 +115,7 @@ impl HostedSteps {
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.insert(number, unfinished);
-        number
+        HostedCall { number, first_token: unfinished.step, step }
     }
 
     /// Assigns a number to a step or a read.

@@ -66,7 +66,8 @@ use concoord_protocol::limits::{
     CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
     SESSION_REPLY_BYTES_MAX, SESSIONS_MAX,
 };
-use serde::{Deserialize, Serialize};
+use concoord_protocol::message::EncodedOrigin;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::records::{Kind, Loading, Saving};
 use super::tracked::Tracked;
@@ -100,7 +101,27 @@ struct Session {
     /// Number of calls that are parked at built-in objects, or were and have a stored reply. Calls
     /// of hosted objects don't count.
     parked: usize,
-    origin: Origin,
+    origin: SessionOrigin,
+}
+
+/// An origin, and its form for the worker. Only the first is stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Origin")]
+struct SessionOrigin {
+    plain: Origin,
+    encoded: EncodedOrigin,
+}
+
+impl From<Origin> for SessionOrigin {
+    fn from(plain: Origin) -> Self {
+        Self { encoded: EncodedOrigin::new(&plain), plain }
+    }
+}
+
+impl Serialize for SessionOrigin {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.plain.serialize(serializer)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,19 +189,24 @@ impl Sessions {
         }
         self.opened = (self.opened + 1).max(recovery_epoch << RECOVERY_EPOCH_SHIFT);
         let id = SessionId(self.opened);
-        self.open.insert(id, Session { origin, ..Session::default() });
+        self.open.insert(id, Session { origin: origin.into(), ..Session::default() });
         Ok(id)
     }
 
     /// Returns the host and program of the session's client.
     pub(crate) fn origin(&self, id: SessionId) -> Option<&Origin> {
-        self.open.get(&id).map(|session| &session.origin)
+        self.open.get(&id).map(|session| &session.origin.plain)
+    }
+
+    /// Returns the same for the worker. It is unknown if the session has ended.
+    pub(super) fn encoded_origin(&self, id: SessionId) -> EncodedOrigin {
+        self.open.get(&id).map(|session| session.origin.encoded.clone()).unwrap_or_default()
     }
 
     /// Ends a session. Returns false if it does not exist.
     pub(crate) fn close(&mut self, id: SessionId) -> bool {
         let Some(session) = self.open.remove(&id) else { return false };
-        if let Some(name) = session.origin.client_name
+        if let Some(name) = session.origin.plain.client_name
             && let Some(count @ 2..) = self.counts.remove(&name)
         {
             self.counts.insert(name, count - 1);
@@ -215,7 +241,7 @@ impl Sessions {
             if session.is_overfull() {
                 overfull.insert(*id);
             }
-            if let Some(name) = &session.origin.client_name {
+            if let Some(name) = &session.origin.plain.client_name {
                 let (bytes, largest) = clients.entry(name).or_default();
                 *bytes += session.reply_bytes;
                 *largest = (session.reply_bytes, *id).max(*largest);
@@ -416,7 +442,9 @@ impl Sessions {
 
     pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
         self.open = from.map(Kind::Session)?;
-        for name in self.open.values().filter_map(|session| session.origin.client_name.clone()) {
+        for name in
+            self.open.values().filter_map(|session| session.origin.plain.client_name.clone())
+        {
             *self.counts.entry(name).or_default() += 1;
         }
         Ok(())

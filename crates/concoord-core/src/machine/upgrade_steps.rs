@@ -173,6 +173,13 @@ pub(super) fn commit(
             return false;
         }
         object.class = at.state.catalog.resolve(&object.class).into();
+        if let Some((call, guard)) = call.zip(step.guard_mut()) {
+            if changes.removed.contains(&guard.object.class) {
+                at.refuse(call, guard.refusal());
+                return false;
+            }
+            guard.object.class = at.state.catalog.resolve(&guard.object.class).into();
+        }
         true
     });
     steps.resume(at, upgrade, Ok(()));

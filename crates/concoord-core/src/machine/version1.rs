@@ -101,6 +101,12 @@ pub(super) fn lacks(state: &State, operation: Operation) -> bool {
     operation == Operation::SetQuotas && !state.has_store()
 }
 
+/// Whether the worker gets calls without their origins and guards. A snapshot has no room for those
+/// of deferred calls, and no token of a hosted object is valid.
+pub(super) fn sends_bare_calls(state: &State) -> bool {
+    !state.has_store()
+}
+
 /// Whether an object can be watched although it sends no changes.
 pub(super) fn watches_anything(state: &State) -> bool {
     !state.has_store()

@@ -29,13 +29,23 @@ from concoord._client.proxy import (
 )
 from concoord._client.session import Session
 from concoord._concoord import __version__, before_fork, close_all
-from concoord._host.other_objects import atomic, get, object_name, remove_self
-from concoord._host.waits import call_later, call_when_lost, cancel_later, log_time, wake
+from concoord._host.callers import Caller
+from concoord._host.other_objects import (
+    atomic,
+    call_when_lost,
+    caller,
+    fencing_token,
+    get,
+    object_name,
+    remove_self,
+)
+from concoord._host.waits import call_later, cancel_later, log_time, wake
 from concoord._mark import readonly
 
 __all__ = [
     "AsyncProxy",
     "BatchProxy",
+    "Caller",
     "ObjectNames",
     "Party",
     "Proxy",
@@ -46,10 +56,12 @@ __all__ = [
     "batch",
     "call_later",
     "call_when_lost",
+    "caller",
     "cancel_later",
     "close",
     "connect",
     "exists",
+    "fencing_token",
     "get",
     "holders",
     "log_time",

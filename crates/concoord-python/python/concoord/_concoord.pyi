@@ -260,6 +260,12 @@ class Worker:
     def serve(self, host: Host, /) -> None:
         """Execute the requests of the replica with `host` until the connection is closed."""
 
+def first_token() -> int:
+    """Return the least fencing token that the running step of a worker may issue."""
+
+def running_caller() -> tuple[str, str, str, int] | None:
+    """Return client name, host, program and session, if a worker runs the call of a client."""
+
 def before_fork() -> None:
     """Copy the record of this process's locks, for a child process."""
 

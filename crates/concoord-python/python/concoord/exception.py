@@ -84,7 +84,7 @@ class NoSuchMethodError(RefusedError, AttributeError):
 
 
 class FenceError(RefusedError):
-    """The call is guarded by a lock that the caller no longer holds. It was not executed.
+    """The fencing token that guards the call is no longer valid. The call was not executed.
 
     This protects the data of the current holder from delayed calls of an earlier one.
     """

@@ -1,7 +1,7 @@
 //! Runs steps and reads with the Python part of a worker.
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::call::{CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress};
@@ -13,6 +13,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
+use super::running;
 use crate::value::{arguments_to_python, encode_raised, encode_result};
 
 /// The Python part of a worker: a `concoord._host.host.Host`.
@@ -54,6 +55,9 @@ impl<'py> Host<'py> {
     /// Makes the host read the records of the objects of these calls together.
     pub(super) fn fetch(&self, calls: &[HostedCall]) -> PyResult<()> {
         let mut keys: Vec<_> = calls.iter().filter_map(|call| self.key_of(&call.step)).collect();
+        keys.extend(
+            calls.iter().filter_map(|it| guard_of(&it.step)).map(|it| self.key(&it.object)),
+        );
         keys.dedup();
         if keys.len() > 1 {
             self.object.call_method1("fetch", (keys,))?;
@@ -70,7 +74,12 @@ impl<'py> Host<'py> {
 
     /// Runs a step. Appends its progress: the calls that it has woken, and then its own.
     pub(super) fn apply(&self, call: &HostedCall, to: &mut Vec<StepProgress>) -> PyResult<()> {
-        let HostedCall { number, ref step } = *call;
+        let HostedCall { number, first_token, ref step } = *call;
+        running::set_first_token(first_token);
+        let guard = guard_of(step);
+        if let Some(guard) = guard {
+            self.object.call_method1("settle", self.key(&guard.object))?;
+        }
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
         // Its random numbers and its `Command` depend on these values only.
@@ -78,10 +87,24 @@ impl<'py> Host<'py> {
         let thread = step.call().map_or(0, |call| call.thread);
         let begun = (session.0, sequence, thread, name, self.key_of(step));
         self.object.call_method1(intern!(self.object.py(), "begin_step"), (begun,))?;
-        let outcome = self.run(number, step, to)?;
+        let outcome = running::with_caller(step.call(), || {
+            let refusal = guard.and_then(|guard| self.check_guard(guard));
+            refusal.map_or_else(|| self.run(number, step, to), |refusal| Ok(Some(refusal)))
+        })?;
         self.add_woken(number, to)?;
         to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
         Ok(())
+    }
+
+    /// Returns the outcome of a call that its guard keeps from running.
+    fn check_guard(&self, guard: &Guard) -> Option<Outcome> {
+        let (class, name) = self.key(&guard.object);
+        let is_valid = self.object.call_method1("guards", (class, name, guard.token));
+        match is_valid.and_then(|it| it.is_truthy()) {
+            Ok(true) => None,
+            Ok(false) => Some(Outcome::Refused(guard.refusal())),
+            Err(error) => Some(self.raise(&error)),
+        }
     }
 
     /// Returns the outcome of a step; `None` if its call is parked.
@@ -278,4 +301,8 @@ impl<'py> Host<'py> {
         }
         Ok(())
     }
+}
+
+fn guard_of(step: &HostedStep) -> Option<&Guard> {
+    step.call()?.guard.as_deref()
 }

@@ -376,3 +376,23 @@ fn cluster_that_accepts_patch_releases_is_not_founded_with_version_1() {
         assert_eq!(machine.state.view.version, version);
     }
 }
+
+#[test]
+fn guard_of_a_deferred_call_follows_its_class() {
+    let guard = |class| Guard { object: object(class, "lease"), token: 7 };
+    let defer = |classes: &[&str], changes| {
+        let mut harness = Harness::of(hosting);
+        harness.request(classes, changes);
+        harness.pause();
+        let (guard, method) = (Some(Box::new(guard("a.Second"))), "work".into());
+        let call = Call { session: SessionId(1), sequence: 1, method, guard, ..Call::default() };
+        harness.apply(Command::Call(call));
+        harness.decide(Ok(()));
+        harness
+    };
+    let renamed = defer(&["a.First", "b.Two"], renaming("a.Second", "b.Two"));
+    assert_eq!(renamed.steps()[0].guard_mut().cloned(), Some(guard("b.Two")));
+    let removed = defer(&["a.First"], removing("a.Second", true));
+    assert_eq!(removed.replies()[0], (1, 1, Outcome::Refused(guard("a.Second").refusal())));
+    assert!(removed.steps().iter().all(|step| step.call().is_none()));
+}

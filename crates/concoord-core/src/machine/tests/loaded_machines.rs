@@ -86,7 +86,7 @@ impl Replica {
     /// Finishes all steps, and returns their results.
     fn work(&mut self) -> Vec<StepResult> {
         let mut results = Vec::new();
-        for HostedCall { number, step } in self.steps.drain(..) {
+        for HostedCall { number, step, .. } in self.steps.drain(..) {
             let (call, method) = step.label();
             let progress = match method {
                 "wait" => StepProgress::Parked(number),

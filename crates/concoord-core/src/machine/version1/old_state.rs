@@ -215,7 +215,7 @@ impl OldStep {
         ];
         internal.into_iter().find(|step| step.label().1 == method).unwrap_or_else(|| {
             let is_create = Operation::of(&method) == Some(Operation::Create);
-            let call = MethodCall { id, thread, object, method, arguments };
+            let call = MethodCall { id, thread, object, method, arguments, ..Default::default() };
             if is_create { HostedStep::Create(call) } else { HostedStep::Call(call) }
         })
     }

@@ -92,7 +92,7 @@ impl World {
         let process = &mut self.nodes[node].worker.process;
         ControlFlow::Continue(match request {
             ToWorker::Apply { index, time_ms, clock_ms, version, mut calls } => {
-                let HostedCall { number, step } = calls.remove(0);
+                let HostedCall { number, step, .. } = calls.remove(0);
                 if !calls.is_empty() {
                     let rest = ToWorker::Apply { index, time_ms, clock_ms, version, calls };
                     process.requests.push_front(rest);
@@ -102,7 +102,7 @@ impl World {
                 Some(FromWorker::Done { done, wake_at: None })
             }
             ToWorker::Read { calls, .. } => {
-                let outcome = |HostedCall { number, step }: &HostedCall| {
+                let outcome = |HostedCall { number, step, .. }: &HostedCall| {
                     let outcome = manage(&mut process.objects, step).unwrap_or_else(|| {
                         let value = list.read(step.label().1, &Arguments::default()).unwrap();
                         Outcome::Returned(value.encode().unwrap())

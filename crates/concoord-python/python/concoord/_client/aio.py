@@ -158,10 +158,19 @@ class Proxy(Subscriptable):
             self._starting_watch = None
         return await call(self._client, method, args, kwargs)
 
-    def guarded_by(self, holder: Holder) -> Self:
-        """Return a proxy whose calls run only while this task still holds `holder`."""
+    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
+        """Return a proxy whose calls run only while this task still holds `holder`.
+
+        With `token`, they run while that fencing token of `holder` is valid, whoever has got it. An
+        object of your own class needs this form.
+        """
+        if token is None:
+            if not isinstance(holder, Holder):
+                message = f"guarded_by needs the fencing token of this {type(holder).__name__}"
+                raise TypeError(message)
+            token = holder.token
         proxy = type(self).__new__(type(self))
-        proxy._borrow_session(self._client.guarded(holder._client, holder.token))  # noqa: SLF001 - of this module
+        proxy._borrow_session(self._client.guarded(holder._client, token))  # noqa: SLF001 - of this module
         proxy._starting_watch = None  # noqa: SLF001 - as above
         return proxy
 

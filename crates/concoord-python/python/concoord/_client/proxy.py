@@ -132,16 +132,24 @@ class Proxy(Subscriptable):
         """The session of this proxy. Other proxies may share it."""
         return Session._of(self._client)  # noqa: SLF001
 
-    def guarded_by(self, holder: Proxy) -> Self:
+    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy of the same object whose calls run only while `holder` stays held.
 
         This thread must hold `holder` now. Once `holder` is released or lost, the calls raise
         `FenceError`. The replicas check this when they run a call, so a delayed call can't take
         effect. The new proxy borrows the session of this one.
+
+        With `token`, the calls run while that fencing token of `holder` is valid, whoever has got
+        it. An object of your own class needs this form.
         """
-        guard = holder._client_and_token() if isinstance(holder, Proxy) else None
+        guard = None
+        if isinstance(holder, Proxy):
+            guard = holder._client_and_token() if token is None else (holder._client, token)
         if guard is None:
-            message = f"guarded_by expects the proxy of a lock, not {type(holder).__name__}"
+            message = (
+                f"guarded_by expects the proxy of a lock, not {type(holder).__name__}. A proxy of "
+                "another object needs its fencing token as the second argument"
+            )
             raise TypeError(message)
         guarded = type(self).__new__(type(self))
         guarded._borrow_session(self._client.guarded(*guard))  # noqa: SLF001

@@ -21,15 +21,16 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from concoord._concoord import encode
+from concoord._concoord import encode, running_caller
 from concoord._host import other_objects
 from concoord._host import version as _version
 from concoord._host import waits as _waits
+from concoord._host.callers import Caller
 from concoord._host.copies import copy, detached
+from concoord._host.fencing_host import FencingHost
 from concoord._host.host import removed_error
 from concoord._host.saved_object import SavedObject
 from concoord._host.state import describe
-from concoord._host.store_host import StoreHost
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -67,8 +68,10 @@ class Savepoint(NamedTuple):
     removed: list[Key]
 
 
-class AtomicHost(StoreHost):
+class AtomicHost(FencingHost):
     """The objects of a worker, whose methods may call each other."""
+
+    running_caller = staticmethod(running_caller)
 
     def __init__(self, classes: Classes, records: Records) -> None:
         """Start with the objects in the store."""
@@ -104,12 +107,6 @@ class AtomicHost(StoreHost):
             return super()._create(key, *args, **kwargs)
         finally:
             self._is_creating = False
-
-    def _changing(self) -> Key | None:
-        """Return the object whose method is running, if that may change it."""
-        if self._current is None or _waits.current() is not self._current[1].waits:
-            return None
-        return self._current[0]
 
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
@@ -204,11 +201,6 @@ class AtomicHost(StoreHost):
         del self._ended[savepoint.ended :]
         self._detached = self._ended, savepoint.ended
         self._removed = savepoint.removed
-
-    def _resume(self, key: Key, step: Step | None) -> None:
-        """Make an object the current one, in the same step."""
-        self._enter(key)
-        _waits.current().step = step
 
     def check_get(self, cls: type, name: str) -> None:
         """Raise an error if the running method can't use that object."""
@@ -315,6 +307,25 @@ class AtomicHost(StoreHost):
             raise RuntimeError(message)
         if key not in self._removed:
             self._removed.append(key)
+
+    def check_own_method(self, method: str) -> None:
+        """Raise an error if the class of the current object lacks that method."""
+        key = self._changing()
+        if key is not None and not callable(getattr(self._classes[key[0]].cls, method, None)):
+            message = f"{key[0]} has no method {method!r:.200}"
+            raise AttributeError(message)
+
+    def caller(self) -> Caller:
+        """Return the client whose call is running."""
+        # Whether a call loads an object depends on the cache, so loading must not see the caller.
+        fields = self.running_caller() if self._is_reading() or self._changing() else None
+        if fields is None:
+            message = (
+                "concoord.caller needs the call of a client. Timers, hooks and the calls of "
+                "call_when_lost have none: pass them the caller as an argument"
+            )
+            raise RuntimeError(message)
+        return Caller(*fields)
 
 
 def _is_failure(error: BaseException) -> bool:

@@ -27,6 +27,9 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
 
+GUARDS_HOOK = "__concoord_guards__"
+"""The method that says whether a fencing token of its object is still valid. It only reads."""
+
 REPLACED_BY = "replaced_by"
 """An attribute of a `LOST_HOOK` that is meant only for version 1, which lacks `call_when_lost`.
 
@@ -49,7 +52,7 @@ class HostedClass:
             method for method, attribute in self.callables.items() if wants_command(attribute)
         }
         self.read_only = {method.name for method in self.interface.methods if method.read_only}
-        self.checked = self.read_only if CHECK_READONLY in os.environ else set()
+        self.checked = {GUARDS_HOOK, *self.read_only} if CHECK_READONLY in os.environ else set()
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
@@ -84,6 +87,22 @@ class HostedClass:
         if name in self.checked:
             method = _checked(method, lambda: self.digest(instance))
         return method
+
+    def guards(self, instance: Any, token: int) -> bool:
+        """Return whether a fencing token is valid. No token of an absent object is."""
+        if not hasattr(self.cls, GUARDS_HOOK):
+            message = f"{self.interface.name} can't guard calls: it has no method {GUARDS_HOOK}"
+            raise TypeError(message)
+        if instance is None:
+            return False
+        hook = getattr(instance, GUARDS_HOOK)
+        if GUARDS_HOOK in self.checked:
+            hook = _checked(hook, lambda: self.digest(instance), "must only read")
+        is_valid = hook(token)
+        if not isinstance(is_valid, bool):
+            message = f"{GUARDS_HOOK} must return a bool, not {type(is_valid).__name__}"
+            raise TypeError(message)
+        return is_valid
 
 
 class Classes(dict[str, HostedClass]):
@@ -142,14 +161,16 @@ def _with_command(method: Any) -> Any:
     return call
 
 
-def _checked(method: Any, digest: Callable[[], bytes]) -> Any:
+def _checked(
+    method: Any, digest: Callable[[], bytes], rule: str = "is marked concoord.readonly"
+) -> Any:
     """Wrap a read-only method so that it raises an error if it changes the object."""
 
     def call(*args: Any, **kwargs: Any) -> Any:
         before = digest()
         result = method(*args, **kwargs)
         if digest() != before:
-            message = f"{method.__qualname__} is marked concoord.readonly, but changes the object"
+            message = f"{method.__qualname__} {rule}, but changes the object"
             raise NonDeterministicError(message)
         return result
 

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import functools
-import itertools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.atomic_host import AtomicHost
+from concoord._host.callers import Caller
 from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy
 from concoord._interface import CREATE, REMOVE, module_name
 from concoord._records import check_argument
-from concoord.exception import BlockingReturn, UnblockingReturn
+from concoord.exception import BlockingReturn, FenceError, UnblockingReturn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-SESSION = 1
-"""The session of all calls."""
+Guard = tuple["Key", int]
+"""An object, and its fencing token."""
 
 
 class LocalObjects:
@@ -35,25 +36,30 @@ class LocalObjects:
     >>> objects.get(Account, "alice").transfer("bob", 5)
     >>> objects.advance(days=1)
 
-    Atomic methods, `concoord.get`, timers and `concoord.log_time` work as on a replica. `time.time`
-    and random numbers are those of the test, and no call can wait.
+    Atomic methods, `concoord.get`, timers, `concoord.log_time` and `guarded_by` work as on a
+    replica. `time.time` and random numbers are those of the test, and no call can wait.
     """
+
+    caller = Caller()
+    """The client that makes the next calls. Set it to act as another one."""
 
     def __init__(self, *classes: type) -> None:
         """Host these classes."""
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
-        self._numbers = itertools.count(1)
-        self._clock_ms = 0
+        self._step = self._clock_ms = 0
+        self._running: Any = None
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         with _Isolated(None):
             self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
+        self._host.first_token = lambda: self._step
+        self._host.running_caller = lambda: self._running
 
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
         if arguments:
-            self._call(key, CREATE, **arguments)
-        return cast("T", _Proxy(cls, functools.partial(self._call, key)))
+            self._call(key, None, CREATE, **arguments)
+        return cast("T", _Proxy(cls, key, self._call))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
@@ -92,10 +98,10 @@ class LocalObjects:
         self._clock_ms = end_ms
 
     def end_session(self) -> None:
-        """Release the locks of the client, and make the calls of `call_when_lost`."""
+        """End the session of `caller`: release its locks, and make its `call_when_lost` calls."""
         with _Isolated(self._host):
             self._begin(None, "")
-            self._host.end_session(SESSION)
+            self._host.end_session(self.caller.session)
             self._host.take_ended()
 
     def _key(self, cls: type, name: str) -> Key:
@@ -104,19 +110,28 @@ class LocalObjects:
             raise TypeError(message)
         return self._names[cls], name
 
-    def _begin(self, key: Key | None, method: str) -> None:
-        number = next(self._numbers)
-        step: Step = (SESSION, number, 0, method, key)
-        self._host.begin(number, 0, self._clock_ms, False)
+    def _begin(self, key: Key | None, method: str, guard: Guard | None = None) -> None:
+        self._step += 1
+        step: Step = (self.caller.session, self._step, 0, method, key)
+        self._host.begin(self._step, 0, self._clock_ms, False)
+        if guard is not None:
+            self._host.settle(*guard[0])
         self._host.begin_step(step)
 
-    def _call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    def _call(
+        self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
+    ) -> Any:
         host, (args, kwargs) = self._host, copy((args, kwargs))
         # Pickle visits each part.
         pickling.dumps((args, kwargs), reducer_override=_check)
         with _Isolated(host):
-            self._begin(key, method)
+            self._begin(key, method, guard)
+            self._running = dataclasses.astuple(self.caller)
             try:
+                if guard is not None and not host.guards(*guard[0], guard[1]):
+                    (class_name, name), token = guard
+                    message = f"{class_name} {name!r} is no longer held with fencing token {token}"
+                    raise FenceError(message)
                 function = (host.creator if method == CREATE else host.method)(*key, method)
                 if function is None:
                     message = f"{key[0]} has no public method '{method}'"
@@ -128,6 +143,7 @@ class LocalObjects:
                 message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
                 raise RuntimeError(message) from None
             finally:
+                self._running = None
                 host.take_ended()
 
 
@@ -139,11 +155,19 @@ def _check(part: Any) -> Any:
 class _Proxy:
     """An object of `LocalObjects`."""
 
-    def __init__(self, cls: type, call: Callable[..., Any]) -> None:
-        self._class, self._call = cls, call
+    def __init__(
+        self, cls: type, key: Key, call: Callable[..., Any], guard: Guard | None = None
+    ) -> None:
+        self._class, self._key, self._call_object = cls, key, call
+        self._call = functools.partial(call, key, guard)
+
+    def _guarded_by(self, holder: _Proxy, token: int) -> _Proxy:
+        return _Proxy(self._class, self._key, self._call_object, (holder._key, token))
 
     def __getattr__(self, method: str) -> Any:
         if method.startswith("_") or not callable(getattr(self._class, method, None)):
+            if method == "guarded_by":
+                return self._guarded_by
             message = f"{self._class.__name__} has no public method '{method}'"
             raise AttributeError(message)
         return functools.partial(self._call, method)

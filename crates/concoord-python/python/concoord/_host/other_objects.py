@@ -1,4 +1,4 @@
-"""What a method uses to work with other objects. `atomic_host.py` does the work."""
+"""The functions for methods that need the whole host. `atomic_host.py` does the work."""
 
 from __future__ import annotations
 
@@ -12,10 +12,13 @@ from concoord._host import waits as _waits
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from concoord._host.callers import Caller
+
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
+NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
 
 
 class Objects(Protocol):
@@ -30,6 +33,12 @@ class Objects(Protocol):
     ) -> Any: ...
 
     def remove_current(self) -> None: ...
+
+    def check_own_method(self, method: str) -> None: ...
+
+    def caller(self) -> Caller: ...
+
+    def issue_token(self) -> int: ...
 
 
 _objects: Objects | None = None
@@ -46,13 +55,13 @@ def _is_version_1() -> bool:
     return _version.is_worker and _version.current < _version.V2 and not determinism.is_loading()
 
 
-def _current(function: str) -> Objects:
+def _current(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Objects:
     if _objects is not None:
         return _objects
     if _is_version_1():
         message = f"{function} needs ConCoord 2.1 or later on all replicas"
     elif determinism.is_loading():
-        message = NOT_IN_CONSTRUCTOR
+        message = in_constructor.format(function)
     else:
         message = (
             f"{function} works only in methods of replicated objects. In a test, call them through "
@@ -98,6 +107,36 @@ def object_name() -> str:
 def remove_self() -> None:
     """Remove the current object when its method ends, with its timers and waiting calls."""
     _current("concoord.remove_self").remove_current()
+
+
+def caller() -> Caller:
+    """Return the client whose call is running. Calls through `get` have the same one.
+
+    Timers, hooks and the calls of `call_when_lost` have no caller, so there it raises
+    `RuntimeError`. Pass them the caller as an argument.
+    """
+    return _current("concoord.caller", NOT_WITHOUT_CALL).caller()
+
+
+def fencing_token() -> int:
+    """Return a new fencing token. It is greater than all that objects of this class have issued.
+
+    Clients guard calls with it: `proxy.guarded_by(this_object, token)`. Such a call runs only if
+    the method `__concoord_guards__(self, token)` of this object returns True.
+    """
+    return _current("concoord.fencing_token", NOT_WITHOUT_CALL).issue_token()
+
+
+def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:
+    """Call a method of the current object when a session ends. Return a number for `cancel_later`.
+
+    Use it in methods of replicated objects, with the session of the caller: `caller().session`. The
+    call is never made for a session that has ended already. Its result is ignored. Unlike
+    `__concoord_lost__`, it costs other objects nothing.
+    """
+    if _objects is not None and isinstance(method, str):
+        _objects.check_own_method(method)
+    return _waits.current().set_lost_call(session, method, args, kwargs)
 
 
 class Reference:

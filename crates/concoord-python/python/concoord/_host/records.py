@@ -136,6 +136,8 @@ class Header:
     """The last of these sessions, as far as some object has yet to be called for them."""
     sweep: tuple[int, bytes] | None = None
     """The walk over all objects: for how many pending sessions it is, and its next key."""
+    last_token: int = 0
+    """The last fencing token that an object of the class has issued."""
     strikes: Strikes = dataclasses.field(default_factory=Strikes)
     """The strikes of the whole worker. Only the class whose name sorts first stores them."""
 

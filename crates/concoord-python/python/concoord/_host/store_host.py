@@ -371,6 +371,7 @@ class StoreHost(Host):
             self._objects.overwrite(key, new)
         header, old = self._objects.header(class_name), Header.load(old_header)
         header.ended, header.ending, header.muted = old.ended, old.ending, old.muted
+        header.last_token = old.last_token
         if hosted.has_lost_hook:
             header.pending, header.sweep = old.pending, old.sweep
 
@@ -386,6 +387,17 @@ class StoreHost(Host):
             loaded.last_old_timer = waits.last_number
         waits.step, waits.key, waits.clock, waits.name = None, OWN, self._clock, key[1]
         return loaded.instance
+
+    def _resume(self, key: Key, step: Step | None) -> None:
+        """Make an object the current one, in the same step."""
+        self._enter(key)
+        _waits.current().step = step
+
+    def _changing(self) -> Key | None:
+        """Return the object whose method is running, if that may change it."""
+        if self._current is None or _waits.current() is not self._current[1].waits:
+            return None
+        return self._current[0]
 
     def _leave(self) -> None:
         """Note what the steps on the current object have done to its `Waits`."""

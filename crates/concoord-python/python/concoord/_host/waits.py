@@ -365,16 +365,6 @@ def call_later(seconds: float, method: str, /, *args: Any, **kwargs: Any) -> int
     return _current.set_timer(seconds, method, args, kwargs)
 
 
-def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:
-    """Call a method of the current object when a session ends. Return a number for `cancel_later`.
-
-    Use it in methods of replicated objects, with the session of the caller:
-    `_concoord_command.client.session`. The call is never made for a session that has ended already.
-    Its result is ignored. Unlike `__concoord_lost__`, it costs other objects nothing.
-    """
-    return _current.set_lost_call(session, method, args, kwargs)
-
-
 def cancel_later(number: int, /) -> bool:
     """Cancel a call of `call_later` or `call_when_lost`. Return False if none is pending."""
     return _current.stop_timer(number)

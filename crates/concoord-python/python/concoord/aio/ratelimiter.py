@@ -13,7 +13,6 @@ from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale, upgrade_advice
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-    from concoord._client.aio import Holder
     from concoord._client.session import Session
 
 __all__ = ["RateLimiter"]
@@ -76,9 +75,9 @@ class RateLimiter(Proxy):
         with upgrade_advice(self._client):
             await self._call("reset", key)
 
-    def guarded_by(self, holder: Holder) -> Self:
+    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
-        guarded = super().guarded_by(holder)
+        guarded = super().guarded_by(holder, token)
         guarded._limit = self._limit  # noqa: SLF001 - of this class
         return guarded
 

@@ -127,9 +127,9 @@ class RateLimiter(Proxy):
         with upgrade_advice(self._client):
             self._call("reset", key)
 
-    def guarded_by(self, holder: Proxy) -> Self:
+    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
-        guarded = super().guarded_by(holder)
+        guarded = super().guarded_by(holder, token)
         guarded._limit = self._limit  # noqa: SLF001 - of this class
         return guarded
 

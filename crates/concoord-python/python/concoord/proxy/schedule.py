@@ -163,7 +163,7 @@ class Schedule(Proxy):
         status = self._call("status")
         return _Rule(**status["rule"]).to_datetime(status["due_ms"]) if status["rule"] else None
 
-    def guarded_by(self, holder: Proxy) -> NoReturn:
+    def guarded_by(self, holder: Proxy, token: int | None = None) -> NoReturn:
         """Raise `TypeError`. After a lost lock, the guard would refuse `complete` and `release`."""
         message = "a Schedule can't be guarded: fence the writes of the job with run.token"
         raise TypeError(message)
