@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concoord::{Client, Error, Options as ClientOptions};
+use concoord::{CallOptions, Client, Error, Guard, Options as ClientOptions};
 use concoord_json::{AsJson, AsPlainJson, arguments, exception_to_json, to_json};
 use concoord_protocol::builtin;
 use concoord_protocol::json_mark::JsonMark;
@@ -36,6 +36,9 @@ pub(crate) struct Options {
     /// Name of the object, which is created by its first call [default: the one without a name]
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
+    /// Run the call only while this fencing token of a lock or a hosted object is valid
+    #[arg(long, value_parser = guard, value_name = "CLASS/NAME/TOKEN")]
+    guard: Option<Guard>,
     /// Print the result or the exception as JSON
     #[arg(long)]
     json: bool,
@@ -66,7 +69,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     {
         JsonMark { is_plain: options.plain, texts: Vec::new() }.add_to(&mut arguments);
     }
-    let outcome = client.call_with(&options.method, &arguments, options.timeout, &mut || false);
+    let mut how = CallOptions { guard: options.guard.clone(), ..CallOptions::default() };
+    if let Some(Guard { object, .. }) = &mut how.guard {
+        object.class = dotted(&object.class, || interfaces(&client))?;
+    }
+    let outcome = client.call_as(&how, &options.method, &arguments, options.timeout, &mut || false);
     if options.json {
         match &outcome {
             Ok(value) if options.plain => {
@@ -86,4 +93,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         });
     }
     outcome.map(drop).map_err(Failure::from)
+}
+
+fn guard(text: &str) -> Result<Guard, &'static str> {
+    Guard::parse(text).ok_or("write CLASS/NAME/TOKEN, such as Lock/deploy/7")
 }

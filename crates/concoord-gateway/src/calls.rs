@@ -150,16 +150,11 @@ fn needs_session(declaration: &Declaration, method: &str, arguments: &Arguments)
     }
 }
 
-/// Parses `CLASS/NAME/TOKEN`. The name may contain slashes.
 fn parse_guard(text: &str, classes: &Classes) -> Result<Guard, Problem> {
-    if let Some((class, rest)) = text.split_once('/')
-        && let Some((name, token)) = rest.rsplit_once('/')
-        && let Ok(token) = token.parse()
-    {
-        let class = classes.find(class)?.class.clone();
-        return Ok(Guard { object: ObjectName { class, name: name.into() }, token });
-    }
-    Err(ProblemKind::BadRequest.with("write guard=CLASS/NAME/TOKEN, such as guard=Lock/deploy/7"))
+    let advice = "write guard=CLASS/NAME/TOKEN, such as guard=Lock/deploy/7";
+    let mut guard = Guard::parse(text).ok_or_else(|| ProblemKind::BadRequest.with(advice))?;
+    guard.object.class = classes.find(&guard.object.class)?.class.clone();
+    Ok(guard)
 }
 
 #[cfg(test)]

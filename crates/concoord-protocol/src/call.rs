@@ -127,6 +127,15 @@ pub struct Guard {
 }
 
 impl Guard {
+    /// Parses `CLASS/NAME/TOKEN`. The name may contain slashes.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (class, rest) = text.split_once('/')?;
+        let (name, token) = rest.rsplit_once('/')?;
+        let object = ObjectName { class: class.into(), name: name.into() };
+        Some(Self { object, token: token.parse().ok()? })
+    }
+
     /// Returns the refusal of a call whose guard has failed.
     #[must_use]
     pub fn refusal(&self) -> Refusal {

@@ -249,6 +249,19 @@ def test_gateway_passes_the_token_of_its_client_and_guards(api, session) -> None
     ]
 
 
+def test_command_guards_a_call(cluster, session) -> None:
+    def write(guard: str) -> subprocess.CompletedProcess[str]:
+        words = ["call", "write", "[1]", "--class", "Page", "--name", "shell", "--guard", guard]
+        command = [*CONCOORD, *words, "-b", cluster.address]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    token = concoord.proxy_for(Lease)(session=session, name="a/b").acquire(60)
+    assert write(f"Lease/a/b/{token}").returncode == 0
+    assert "no longer held" in write(f"Lease/a/b/{token + 1}").stderr
+    assert "CLASS/NAME/TOKEN" in write("Lease/a").stderr
+    assert concoord.proxy_for(Page)(session=session, name="shell").read() == [1]
+
+
 def test_replicas_repeat_callers_and_tokens_after_a_restart(cluster) -> None:
     with contextlib.closing(concoord.Session(cluster.address)) as session:
         page = concoord.proxy_for(Page)(session=session, name="restart")
