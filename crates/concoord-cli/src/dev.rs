@@ -11,7 +11,6 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use concoord::Interface;
@@ -20,6 +19,7 @@ use concoord_core::builtin::counter;
 use concoord_gateway::{FaultInjection, GatewayConfig};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{Interfaces, Prefer, READY_MADE};
+use concoord_protocol::code::Code;
 use concoord_server::node::config::WorkerSpec;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -115,9 +115,10 @@ fn load_interfaces(classes: &[String], python: &Path) -> Result<Vec<Interface>, 
     let mut hosted = classes.to_vec();
     hosted.retain(|class| builtin::interface(class).is_none());
     let code = if hosted.is_empty() {
-        Arc::default()
+        Code::default()
     } else {
-        upgrade::new_code::local_code(WorkerSpec::python(&[python.into()], hosted))?
+        // The check repeats the warnings.
+        upgrade::new_code::local_code(&WorkerSpec::python(&[python.into()], hosted))?.0
     };
     let mut loaded = code.interfaces.iter();
     let interfaces =

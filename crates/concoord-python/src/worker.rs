@@ -58,6 +58,9 @@ const OUTGOING_BYTES_MAX: usize = 8 << 20;
 /// the worker dies. So the worker must send earlier answers before a long call.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
 
+/// The contents of source files, by their paths.
+type Files = BTreeMap<String, Vec<u8>>;
+
 /// See [`Worker::guard_clients`]. The sockets of a client are hidden from Python's audit hooks.
 static CLIENT_GUARD: OnceLock<Py<PyAny>> = OnceLock::new();
 
@@ -283,16 +286,17 @@ impl<'py> Service<'py> {
             .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
         let loaded = self.host.object.call_method1("load", (classes, sources, default_class))?;
         self.host.refresh()?;
-        let (interfaces, code, sources): (Vec<InterfaceTuple>, _, BTreeMap<String, Vec<u8>>) =
+        let (interfaces, code, sources, warnings): (Vec<InterfaceTuple>, _, Files, _) =
             loaded.extract()?;
         let fingerprint = Fingerprint::new(code)
             .ok_or_else(|| PyValueError::new_err("the list of imported files is too long"))?;
         let interfaces = interfaces.into_iter().map(interface::from_python);
-        Ok(FromWorker::Loaded(Code {
+        let code = Code {
             interfaces: interfaces.collect::<PyResult<_>>()?,
             fingerprint,
             sources: sources.into_iter().map(|(path, text)| (path, text.into())).collect(),
-        }))
+        };
+        Ok(FromWorker::Loaded(code, warnings))
     }
 
     /// Restores the state in the pipe. `migration` contains the id and the times of an upgrade.

@@ -327,7 +327,9 @@ class Reader:
         if kind == 0:
             interface = lambda: (self.text(), self.text(), self.list(self.method))  # noqa: E731
             part = lambda: (self.text(), self.text())  # noqa: E731
-            return ("loaded", self.list(interface), dict(self.list(part)), dict(self.list(part)))
+            code = self.list(interface), dict(self.list(part)), dict(self.list(part))
+            self.list(self.text)  # the warnings
+            return ("loaded", *code)
         if kind == 1:
             return ("not loaded", self.text())
         if kind == 2:

@@ -73,7 +73,7 @@ VARIANTS = [
     ("class by name", "attribute of self", "def f(self):\n Shop.count = 1"),
     ("class by type", "attribute of self", "def f(self):\n type(self).count = 1"),
     ("stored default", "Use None", "def __init__(self, items=[]):\n self.items = items"),
-    ("generator method", "plain data", "def g(self): yield\ndef f(self):\n self.rest = self.g()"),
+    ("generator method", "plain data", "def _g(_): yield\ndef f(self):\n self.rest = self._g()"),
     ("alias", "@readonly", "@concoord.readonly\ndef f(self):\n x = self.items\n x.sort()"),
     ("helper", "@readonly", "def g(self): self.n = 1\n@concoord.readonly\ndef f(self): self.g()"),
 ]

@@ -154,7 +154,7 @@ impl Fake {
                 let parts = [("fake".to_owned(), version.to_owned())].into();
                 let fingerprint = Fingerprint::new(parts).expect("it is valid");
                 let interfaces = vec![interface(class)];
-                FromWorker::Loaded(Code { interfaces, fingerprint, ..Code::default() })
+                FromWorker::Loaded(Code { interfaces, fingerprint, ..Code::default() }, Vec::new())
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => {
                 let mut run = |call: &HostedCall| {

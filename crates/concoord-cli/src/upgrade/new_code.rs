@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::Fingerprint;
@@ -37,10 +36,15 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         let python = old.fingerprint.parts().filter(|(name, _)| *name == PYTHON);
         return Ok(Code { fingerprint: fingerprint(python)?, ..Code::default() });
     }
-    let load =
-        |classes: &[String]| local_code(WorkerSpec::python(&[python.into()], classes.into()));
+    let load = |classes: &[String]| -> Result<Code, Failure> {
+        let (code, warnings) = local_code(&WorkerSpec::python(&[python.into()], classes.into()))?;
+        for warning in warnings {
+            note(format!("Warning: {warning}"));
+        }
+        Ok(code)
+    };
     let mut failure = match load(&plan.hosted) {
-        Ok(code) => return Ok(Arc::unwrap_or_clone(code)),
+        Ok(code) => return Ok(code),
         Err(failure) => failure,
     };
     let lacking = plan.hosted.iter().find_map(|it| Some((it, missing(it, &failure.message)?)));
@@ -56,7 +60,7 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
     {
         let kept = Vec::from_iter(old.classes().into_iter().filter(|it| !plan.named.contains(it)));
         note(format!("{class} is not here: the cluster keeps its code of {}.", kept.join(", ")));
-        return with_ready_made(old, &*load(&plan.named)?, &plan.hosted);
+        return with_ready_made(old, &load(&plan.named)?, &plan.hosted);
     } else {
         failure.message += &format!(
             "\nAll hosted classes change together, and the cluster has {class}. If it has a new \
@@ -70,7 +74,7 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
 }
 
 /// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
-pub(crate) fn local_code(spec: WorkerSpec) -> Result<Arc<Code>, Failure> {
+pub(crate) fn local_code(spec: &WorkerSpec) -> Result<(Code, Vec<String>), Failure> {
     runtime()?
         .block_on(local_code::inspect(spec))
         .map_err(|error| Failure::new(Exit::Object, error))

@@ -39,7 +39,7 @@ impl Journal {
                 Ok(None)
             }
             FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
-            FromWorker::Snapshot(..) | FromWorker::Loaded(_) | FromWorker::NotLoaded(_) => {
+            FromWorker::Snapshot(..) | FromWorker::Loaded(..) | FromWorker::NotLoaded(_) => {
                 Err(UnexpectedAnswer)
             }
         }

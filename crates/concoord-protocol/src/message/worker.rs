@@ -382,8 +382,9 @@ impl StepProgress {
 /// A message of the worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromWorker {
-    /// The classes are loaded. Their interfaces are in the requested order.
-    Loaded(Code),
+    /// The classes are loaded. Their interfaces are in the requested order. The texts are warnings
+    /// about methods, if the files are those of this host.
+    Loaded(Code, Vec<String>),
     /// The classes can't be loaded. The text is the reason, for operators.
     NotLoaded(String),
     /// The progress of these steps, in order. Calls that a step has ended come before its own end.

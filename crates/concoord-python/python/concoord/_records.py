@@ -67,6 +67,13 @@ def can_encode(cls: type) -> bool:
     return (has_fields and not issubclass(cls, _PLAIN)) or field_types.plain_type(cls) is not None
 
 
+def can_encode_subclass(cls: type) -> bool:
+    """Return whether this class has an encoding, or any imported class that counts as one."""
+    subclasses: list[type] = type.__subclasses__(cls)
+    is_base = any(issubclass(each, cls) for each in _EXACT)
+    return is_base or can_encode(cls) or any(map(can_encode_subclass, subclasses))
+
+
 def serialize(value: Any) -> Parts | None:
     """Return the parts of a dataclass, model, named tuple or enum member, and otherwise `None`.
 

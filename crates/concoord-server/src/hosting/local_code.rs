@@ -47,12 +47,13 @@ pub(crate) async fn load(
     }
 }
 
-/// Returns the code of these classes, as a replica would load it from the files of this host.
+/// Returns the code of these classes, as a replica would load it from the files of this host, and
+/// the warnings about their methods.
 ///
 /// # Errors
 /// If they can't be loaded.
-pub async fn inspect(spec: WorkerSpec) -> Result<Arc<Code>, LoadError> {
-    Ok(Arc::clone(Worker::from_local_files(spec, "", Inbox::default()).await?.code()))
+pub async fn inspect(spec: &WorkerSpec) -> Result<(Code, Vec<String>), LoadError> {
+    Worker::inspect(spec).await
 }
 
 /// Tells the operator how to switch, if the cluster runs other code than the local one, or has

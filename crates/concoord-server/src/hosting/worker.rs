@@ -48,8 +48,18 @@ impl Worker {
     ) -> Result<Self, LoadError> {
         let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
         let (process, code) = Process::start_from_files(&spec, default_class, &tables).await?;
+        for warning in &process.warnings {
+            tracing::warn!("{warning}");
+        }
         let host = Host::new(spec, Arc::new(code), default_class, tables, inbox);
         Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
+    }
+
+    /// Returns the code in the files of this host, and the warnings about its methods.
+    pub(crate) async fn inspect(spec: &WorkerSpec) -> Result<(Code, Vec<String>), LoadError> {
+        let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+        let (mut process, code) = Process::start_from_files(spec, "", &tables).await?;
+        Ok((code, std::mem::take(&mut process.warnings)))
     }
 
     /// Starts a worker with the cluster's code. `Event::Restored` follows.

@@ -89,7 +89,9 @@ class AtomicHost(FencingHost):
         other_objects.set_objects(self)
 
     def method_for_read(self, class_name: str, name: str, method: str) -> Any:
-        """Return a read-only method, as `Host.method_for_read` does."""
+        """Return a read-only method, as `Host.method_for_read` does. Refuse a lazy one."""
+        if method in self._classes[class_name].lazy:
+            raise TypeError(str(self._classes[class_name].lazy[method]))
         self._leave()
         if not self._callers:
             self._used.clear()

@@ -7,7 +7,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism, model_state, pickling
+from concoord._host import determinism, model_state, pickling, signatures
 from concoord._host import waits as _waits
 from concoord._host.determinism import Code
 from concoord._host.fingerprint import fingerprint, imported_since, references
@@ -52,6 +52,8 @@ class HostedClass:
             method for method, attribute in self.callables.items() if wants_command(attribute)
         }
         self.read_only = {method.name for method in self.interface.methods if method.read_only}
+        self.lazy = signatures.lazy_methods(cls)
+        self.changing_nothing = {*self.read_only, *self.lazy}
         self.checked = {GUARDS_HOOK, *self.read_only} if CHECK_READONLY in os.environ else set()
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
@@ -134,6 +136,10 @@ class Classes(dict[str, HostedClass]):
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]
         return next(iter(objects), None), (interfaces, code, importer.sources)
+
+    def warnings(self) -> list[str]:
+        """Describe the methods whose results can't be sent. Release 2.0 hosted such classes."""
+        return [str(fault) for hosted in self.values() for fault in signatures.faults(hosted.cls)]
 
     def _add(self, name: str, cls: type) -> Any:
         hosted = HostedClass(name, cls)

@@ -87,6 +87,11 @@ def atomic(method: F) -> F:
     return cast("F", run)
 
 
+def without_atomic(function: Any) -> Any:
+    """Return the function behind `atomic`. Other decorators stay: they may change the result."""
+    return function.__wrapped__ if function.__code__ is atomic(atomic).__code__ else function
+
+
 def get(cls: type[T], name: str = "") -> T:
     """Return another hosted object, whose methods then run as part of the current call.
 

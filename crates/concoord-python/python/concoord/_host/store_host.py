@@ -156,7 +156,7 @@ class StoreHost(Host):
         """Return a method of the object of this step. Create the object if it does not exist."""
         hosted = self._classes[class_name]
         # The log contains a read if that acknowledges replies.
-        if method in hosted.read_only:
+        if method in hosted.changing_nothing:
             return self.method_for_read(class_name, name, method)
         if self._current is None or self._current[1].instance is None or method == INIT:
             return super().method(class_name, name, method)

@@ -48,16 +48,18 @@ class BlockHost(Host):
 
     def load(
         self, names: list[str], sources: dict[str, bytes] | None, default_class: str
-    ) -> tuple[list[Any], dict[str, str], dict[str, bytes]]:
-        """Load the classes as `Classes.load` does, and keep the first object."""
+    ) -> tuple[list[Any], dict[str, str], dict[str, bytes], list[str]]:
+        """Load the classes as `Classes.load` does, and keep the first object. Add the warnings."""
         self._default_class = default_class if names[:1] == [default_class] else None
         _waits.current().key = FIRST
         first, code = self._classes.load(names, sources)
+        # Who has stored the code was warned already.
+        warnings = self._classes.warnings() if sources is None else []
         if names:
             self._classes[""] = self._classes[names[0]]
             self._objects[FIRST] = first
         self.passes_commands = any(hosted.with_command for hosted in self._classes.values())
-        return code
+        return *code, warnings
 
     def with_store(self, records: Records, keeps_objects: bool) -> AtomicHost:
         """Return the host that replaces this one."""

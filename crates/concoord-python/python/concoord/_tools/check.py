@@ -1,4 +1,4 @@
-"""The command `concoord check`: finds non-deterministic code, and state that can't be saved.
+"""The command `concoord check`: finds non-deterministic code, and what can't be saved or sent.
 
 The check reads the class and all definitions that it reaches, and applies the rules of
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
@@ -17,7 +17,7 @@ import re
 import sys
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._host import waits
+from concoord._host import signatures, waits
 from concoord._host.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.load import LoadError, load_class
 from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
@@ -27,9 +27,6 @@ from concoord._tools.program import Program, file_of, is_local
 if TYPE_CHECKING:
     import ast
     from collections.abc import Iterator, Sequence
-
-
-IGNORE = re.compile(r"#\s*concoord:\s*ignore\b")
 
 
 class Finding(NamedTuple):
@@ -78,6 +75,9 @@ def check(cls: type) -> list[Finding]:
         for rule, problem in faults(program, node)
         for finding in _report(program, node, rule, problem)
     ]
+    for method, rule, problem in signatures.faults(cls):
+        node = [*program.members(program.classes, method), *program.classes][0]
+        found += _report(program, node, rule, problem)
     # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
     # from writing a file or starting a thread.
     if not any(each.rule in EFFECTS for each in found):
@@ -131,5 +131,5 @@ def _report(program: Program, node: ast.AST, rule: str, problem: str) -> Iterato
         problem += f" (inherited from module {module})"
         node, module = program.classes[0], hosted
     file, line = file_of(module), getattr(node, "lineno", 1)
-    if not IGNORE.search(linecache.getline(file, line)):
+    if not signatures.IGNORE.search(linecache.getline(file, line)):
         yield Finding(os.path.relpath(file), line, rule, problem, REMEDIES[rule])

@@ -14,6 +14,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio, proxy
+from concoord._host import signatures
 from concoord._host.state import RESTORE, SNAPSHOT
 from concoord._tools.program import FUNCTIONS
 
@@ -37,6 +38,7 @@ REMEDIES = {
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
     "lost": "Use concoord.call_when_lost, which costs other objects nothing.",
+    **signatures.REMEDIES,
 }
 EFFECTS = {"file", "network", "process", "sleep"}
 

@@ -75,8 +75,14 @@ def checking(
         output.seek(0)
         findings = _parse(process.returncode, output.read(), classes)
     collector.checked.add(key)
-    collector.findings += findings
-    if findings and not collectors:
+    report(findings)
+
+
+def report(findings: list[str]) -> None:
+    """Show findings at the end of the run of pytest, or else at once."""
+    if collectors:
+        collectors[-1].findings += findings
+    elif findings:
         print(f"{TITLE}:", *findings, sep="\n", file=sys.stderr)  # noqa: T201
 
 

@@ -66,6 +66,8 @@ pub(super) struct Process {
     pub(super) states: RefCell<StatePipes>,
     /// The last lines of its standard error.
     pub(super) tail: Rc<RefCell<Vec<String>>>,
+    /// What it has found wrong with the methods in the files of this host.
+    pub(super) warnings: Vec<String>,
     /// Tasks that copy standard output and standard error to the log.
     logs: [Task; 2],
 }
@@ -303,7 +305,10 @@ async fn start(
         )));
     };
     let reason = match answer {
-        Ok(FromWorker::Loaded(code)) => return Ok((process, code)),
+        Ok(FromWorker::Loaded(code, warnings)) => {
+            process.warnings = warnings;
+            return Ok((process, code));
+        }
         Ok(FromWorker::NotLoaded(reason)) => return Err(LoadError(reason)),
         Ok(_) => "it sent an unexpected answer".into(),
         // The worker has probably crashed. Its last output tells why.
@@ -368,6 +373,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         writer,
         states: RefCell::default(),
         tail,
+        warnings: Vec::new(),
         logs,
     })
 }
