@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,7 +12,9 @@ use concoord_store::StoreError;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, FileControl, OpenFlags};
 
+use crate::checksums::Checksums;
 use crate::error::{Error, Failure, Result, damaged, failed};
+use crate::file::{self, Kind};
 use crate::mark::{self, Mark};
 use crate::{lock, records, vfs};
 
@@ -34,6 +37,12 @@ pub(crate) struct Database {
     readers: Mutex<Vec<Connection>>,
     pub(crate) writer: Mutex<Connection>,
     pub(crate) failure: Arc<Failure>,
+    checksums: Arc<Checksums>,
+    checksums_file: File,
+    /// The next commit may overwrite the WAL, so the checksums must be saved before it.
+    needs_save: AtomicBool,
+    /// The last mark that was read or saved. Only its commits may be outdated.
+    pub(crate) mark: Mutex<Mark>,
     /// For the mark. It is closed last, since that releases SQLite's lock of the file.
     pub(crate) file: File,
 }
@@ -46,25 +55,29 @@ impl Database {
             other => other?,
         };
         let path = path.canonicalize()?;
-        if file.metadata()?.len() == 0 && wal_bytes(&path)? > 0 {
+        if file.metadata()?.len() == 0
+            && bytes(&path, Kind::Wal)? + bytes(&path, Kind::Checksums)? > 0
+        {
             return Err(damaged("its file is empty"));
         }
-        let writer = connect(&path, WRITER_CACHE_KIB)?;
+        let checksums = Arc::default();
+        let writer = connect(&path, WRITER_CACHE_KIB, &checksums)?;
         if number(&writer, "page_count")? == 0 {
             return Ok(None);
         }
-        Self::start(path, file, writer, failure).map(Some)
+        Self::start(path, file, writer, checksums, failure).map(Some)
     }
 
     /// Creates the database, or completes an earlier attempt.
     pub(crate) fn create(path: &Path, failure: &Arc<Failure>) -> Result<Self> {
         let file = options().create(true).open(path)?;
         let path = path.canonicalize()?;
-        let writer = connect(&path, WRITER_CACHE_KIB)?;
+        let checksums = Arc::default();
+        let writer = connect(&path, WRITER_CACHE_KIB, &checksums)?;
         if number(&writer, "page_count")? == 0 {
             // SQLite would not tell whether it lacks the space to create these.
-            for suffix in ["-journal", "-wal"] {
-                options().create(true).truncate(true).open(beside(&path, suffix))?;
+            for kind in [Kind::Journal, Kind::Wal] {
+                options().create(true).truncate(true).open(kind.path(&path))?;
             }
             let mut reserved = vfs::SEAL_BYTES as i32;
             writer.file_control(Some(c"main"), FileControl::ReserveBytes(&mut reserved))?;
@@ -79,13 +92,14 @@ impl Database {
                 COMMIT;"
             ))?;
         }
-        Self::start(path, file, writer, failure)
+        Self::start(path, file, writer, checksums, failure)
     }
 
     fn start(
         path: PathBuf,
         file: File,
         writer: Connection,
+        checksums: Arc<Checksums>,
         failure: &Arc<Failure>,
     ) -> Result<Self> {
         if number(&writer, "application_id")? != APPLICATION_ID {
@@ -105,17 +119,39 @@ impl Database {
         }
         // SQLite's own checkpoints would hide their errors.
         writer.execute_batch("PRAGMA wal_autocheckpoint = 0")?;
-        let has_invalid_wal = checkpoint(&writer, "NOOP")?.frames == 0 && wal_bytes(&path)? > 0;
-        Mark::check(&file, &writer, has_invalid_wal)?;
+        let has_invalid_wal =
+            checkpoint(&writer, "NOOP")?.frames == 0 && bytes(&path, Kind::Wal)? > 0;
+        let mark = Mark::read(&file, &writer, has_invalid_wal)?;
+        let is_new = mark.saves == 0;
+        // Another process may have written the few pages of a new file. This reads them all.
+        if is_new
+            && writer.query_row("PRAGMA quick_check", [], |row| row.get::<_, String>(0))? != "ok"
+        {
+            return Err(damaged("its first pages are invalid"));
+        }
+        let checksums_file = options().create(true).open(Kind::Checksums.path(&path))?;
+        checksums.load(&checksums_file, mark.digest)?;
+        // The last process may have ended before it synced what the next save relies on.
+        file::sync(&checksums_file, Kind::Checksums)?;
+        file::sync(&file, Kind::Database)?;
         let folder = path.parent().expect("a file is in a folder");
         File::open(folder)?.sync_all().map_err(failed)?;
-        let (readers, failure) = (Mutex::default(), Arc::clone(failure));
-        Ok(Self { path, readers, writer: Mutex::new(writer), failure, file })
+        Ok(Self {
+            path,
+            readers: Mutex::default(),
+            writer: Mutex::new(writer),
+            failure: Arc::clone(failure),
+            checksums,
+            checksums_file,
+            needs_save: AtomicBool::new(is_new),
+            mark: Mutex::new(mark),
+            file,
+        })
     }
 
     pub(crate) fn take_reader(&self) -> Result<Connection> {
         let idle = lock(&self.readers).pop();
-        idle.map_or_else(|| connect(&self.path, READER_CACHE_KIB), Ok)
+        idle.map_or_else(|| connect(&self.path, READER_CACHE_KIB, &self.checksums), Ok)
     }
 
     pub(crate) fn return_reader(&self, reader: Connection) {
@@ -127,7 +163,8 @@ impl Database {
 
     /// Empties the WAL if it is long. Returns no error: the next transaction gets one that lasts.
     pub(crate) fn limit_wal(&self, writer: &Connection) {
-        if self.failure.note(wal_bytes(&self.path)).is_ok_and(|bytes| bytes > WAL_BYTES_MAX) {
+        if self.failure.note(bytes(&self.path, Kind::Wal)).is_ok_and(|bytes| bytes > WAL_BYTES_MAX)
+        {
             self.empty_wal(writer);
         }
     }
@@ -139,20 +176,36 @@ impl Database {
             let Progress { frames, copied } = checkpoint(writer, "PASSIVE")?;
             if copied == frames {
                 // From here on SQLite may overwrite the WAL.
-                let mark = Mark::of(writer, false)?;
-                mark.write(&self.file).and_then(|()| self.file.sync_data()).map_err(failed)?;
+                self.needs_save.store(true, Ordering::SeqCst);
+                self.save_checksums(writer)?;
                 checkpoint(writer, "TRUNCATE")?;
             }
             Ok(copied == frames)
         };
         self.failure.allows_writes().and_then(|()| self.failure.note(attempt())) == Ok(true)
     }
+
+    /// Saves the checksums and the mark, if that is due. Each transaction starts with this, since
+    /// an earlier attempt may have lacked space.
+    pub(crate) fn save_checksums(&self, writer: &Connection) -> Result<()> {
+        if self.needs_save.load(Ordering::SeqCst) {
+            self.checksums.save(&self.checksums_file, |digest| {
+                let mut mark = lock(&self.mark);
+                let next = mark.after_save(writer, digest)?;
+                next.write(&self.file)?;
+                *mark = next;
+                file::sync(&self.file, Kind::Database)
+            })?;
+            self.needs_save.store(false, Ordering::SeqCst);
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Database {
     fn drop(&mut self) {
         let writer = lock(&self.writer);
-        let is_unused = wal_bytes(&self.path).is_ok_and(|bytes| bytes == 0);
+        let is_unused = bytes(&self.path, Kind::Wal).is_ok_and(|bytes| bytes == 0);
         if is_unused || self.empty_wal(&writer) {
             // The writer is closed last, and then removes the WAL. It does no harm if that stays.
             drop(writer.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false));
@@ -160,10 +213,11 @@ impl Drop for Database {
     }
 }
 
-fn connect(path: &Path, cache_kib: u32) -> Result<Connection> {
+fn connect(path: &Path, cache_kib: u32, checksums: &Arc<Checksums>) -> Result<Connection> {
     // A connection that can only read would not share the lock of the process.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags_and_vfs(path, flags, vfs::name())?;
+    vfs::share(&connection, checksums);
     connection.busy_timeout(Duration::ZERO)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     // A statement is not planned again for each key.
@@ -201,14 +255,9 @@ fn options() -> OpenOptions {
     options
 }
 
-fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
-fn wal_bytes(path: &Path) -> Result<u64> {
+/// Returns the length of a file; 0 if it is absent.
+fn bytes(database: &Path, kind: Kind) -> Result<u64> {
     let absent =
         |error: io::Error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(error) };
-    Ok(fs::metadata(beside(path, "-wal")).map(|wal| wal.len()).or_else(absent)?)
+    Ok(fs::metadata(kind.path(database)).map(|file| file.len()).or_else(absent)?)
 }

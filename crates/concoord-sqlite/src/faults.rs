@@ -1,10 +1,12 @@
-//! Tests that crash or fail at each write and each sync of SQLite.
+//! Tests that crash or fail at each write and each sync.
+
+mod lost_writes;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
-use std::fs;
 use std::path::Path;
 use std::rc::Rc;
+use std::{fs, io};
 
 use bytes::Bytes;
 use concoord_store::StoreError;
@@ -12,21 +14,22 @@ use concoord_store::backend::{Backend, Record, TableId};
 use rusqlite::ffi;
 use tempfile::TempDir;
 
+use crate::file::Kind;
 use crate::{Sqlite, lock};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Write,
-    Sync,
+    Sync(Kind),
 }
 
 type Hook = Box<dyn FnMut(Call) -> Option<c_int>>;
 
 thread_local! {
-    static HOOK: RefCell<Option<Hook>> = const { RefCell::new(None) };
+    pub(crate) static HOOK: RefCell<Option<Hook>> = const { RefCell::new(None) };
 }
 
-/// Returns the error that this call gets instead of running.
+/// Returns the code that this call gets instead of running. `SQLITE_OK` loses a write.
 pub(crate) fn before(call: Call) -> Option<c_int> {
     let mut hook = HOOK.take()?;
     let code = hook(call);
@@ -34,12 +37,21 @@ pub(crate) fn before(call: Call) -> Option<c_int> {
     code
 }
 
-/// Lets one call of this kind fail, after so many others. The result tells whether it has.
-fn fail(kind: Call, mut others: u32, code: c_int) -> Rc<Cell<bool>> {
+/// Like [`before`], for a call that SQLite does not make.
+pub(crate) fn replace(call: Call) -> Option<io::Result<()>> {
+    before(call).map(|code| match code {
+        ffi::SQLITE_OK => Ok(()),
+        ffi::SQLITE_FULL => Err(io::ErrorKind::StorageFull.into()),
+        _ => Err(io::ErrorKind::Other.into()),
+    })
+}
+
+/// Lets one of these calls fail, after so many others. The result tells whether it has.
+fn fail(calls: fn(Call) -> bool, mut others: u32, code: c_int) -> Rc<Cell<bool>> {
     let has_failed = Rc::new(Cell::new(false));
     let result = Rc::clone(&has_failed);
     HOOK.set(Some(Box::new(move |call| {
-        if call != kind || has_failed.get() {
+        if !calls(call) || has_failed.get() {
             return None;
         }
         has_failed.set(others == 0);
@@ -120,7 +132,7 @@ fn crash_at_any_write_leaves_one_commit() {
         write(&sqlite, 9).unwrap();
         drop(sqlite);
         assert_eq!(version(&open(&folder)), Ok(9));
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 2);
     }
 }
 
@@ -159,7 +171,8 @@ fn commit_that_lacks_only_its_last_seal_is_undone() {
 fn full_disk_at_any_write_changes_nothing() {
     for others in 0.. {
         let folder = folder();
-        let (sqlite, has_failed) = (open(&folder), fail(Call::Write, others, ffi::SQLITE_FULL));
+        let (sqlite, has_failed) =
+            (open(&folder), fail(|call| call == Call::Write, others, ffi::SQLITE_FULL));
         for next in 1..=3 {
             if let Err(error) = write(&sqlite, next) {
                 assert!(matches!(error, StoreError::Full(_)), "{others}: {error}");
@@ -178,12 +191,34 @@ fn full_disk_at_any_write_changes_nothing() {
     }
 }
 
+/// A commit would overwrite the WAL, and the saved checksums would then fit nothing.
+#[test]
+fn nothing_is_committed_while_the_checksums_lack_space() {
+    let folder = folder();
+    let sqlite = open(&folder);
+    write(&sqlite, 1).unwrap();
+    let mut is_copied = false;
+    HOOK.set(Some(Box::new(move |call| {
+        is_copied |= call == Call::Sync(Kind::Database);
+        (is_copied && call == Call::Write).then_some(ffi::SQLITE_FULL)
+    })));
+    write(&sqlite, 2).unwrap();
+    assert!(matches!(sqlite.begin(), Err(StoreError::Full(_))));
+    assert_eq!(version(&sqlite), Ok(2));
+    HOOK.take();
+    for next in [2, 3] {
+        let crashed = copy(folder.path());
+        assert_eq!(version(&open(&crashed)), Ok(next));
+        write(&sqlite, next + 1).unwrap();
+    }
+}
+
 #[test]
 fn nothing_is_written_or_read_after_a_failed_sync() {
     for others in 0.. {
         let folder = folder();
         let sqlite = open(&folder);
-        let has_failed = fail(Call::Sync, others, ffi::SQLITE_IOERR_FSYNC);
+        let has_failed = fail(|call| call != Call::Write, others, ffi::SQLITE_IOERR_FSYNC);
         let done = (1..=3).take_while(|next| write(&sqlite, *next).is_ok()).count() as u64;
         if !has_failed.get() {
             HOOK.take();

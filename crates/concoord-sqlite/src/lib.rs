@@ -1,18 +1,21 @@
 //! Keeps the [store](concoord_store) of a replica in a file of SQLite.
 //!
-//! The first transaction creates the file. While it is open or after a crash, `<path>-wal` is a
-//! part of it. `<path>-journal` exists only during the creation. One process has the file open at a
-//! time, so the index of the WAL is in its memory.
+//! The first transaction creates the file. `<path>-sums` is a part of it, and so is `<path>-wal`
+//! while it is open or after a crash. `<path>-journal` exists only during the creation. One process
+//! has the file open at a time, so the index of the WAL is in its memory.
 //!
-//! SQLite trusts the disk in two ways that would give wrong answers:
+//! SQLite trusts the disk in three ways that would give wrong answers:
 //!
 //! - It does not notice a changed page. So each page has a checksum: see `vfs.rs`.
+//! - It does not notice an outdated page. So these checksums are listed: see `checksums.rs`.
 //! - It takes damage in the WAL for the end of the WAL. So the file has a mark: see `mark.rs`.
 
+mod checksums;
 mod database;
 mod error;
 #[cfg(test)]
 mod faults;
+mod file;
 mod mark;
 mod records;
 mod vfs;
@@ -28,6 +31,7 @@ use concoord_store::{Memory, StoreError};
 
 use self::database::Database;
 use self::error::Failure;
+use self::file::Kind;
 use self::view::View;
 use self::writer::Writer;
 
@@ -54,6 +58,12 @@ impl Sqlite {
             was_absent: AtomicBool::new(false),
             failure: Arc::default(),
         }
+    }
+
+    /// Returns whether a file of the store adds this to the name of the main file.
+    #[must_use]
+    pub fn is_suffix(suffix: &str) -> bool {
+        Kind::ALL.iter().any(|kind| kind.suffix() == suffix)
     }
 
     /// Returns the database, unless it has yet to be created.

@@ -2,7 +2,8 @@
 //!
 //! SQLite leaves the last bytes of each page unused. A write puts the *seal* there. A read checks
 //! it, and clears it again. The seal covers the page and its offset in the file: its page number in
-//! the database, and its frame in the WAL, where the page number is not known.
+//! the database, and its frame in the WAL, where the page number is not known. A read also compares
+//! the checksum with that of the [last write](crate::checksums).
 //!
 //! The layer is not the default, so it serves only the connections that name it. It is on top of
 //! `unix-excl`, which locks the file for the process and keeps the index of the WAL on the heap. It
@@ -10,12 +11,15 @@
 #![expect(unsafe_code, reason = "SQLite's interface for files is a table of C functions")]
 
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::{io, ptr, slice};
 
+use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
+use crate::checksums::Checksums;
 use crate::error::is_full;
+use crate::file::Kind;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 pub(crate) const SEAL_BYTES: usize = 12;
@@ -24,7 +28,7 @@ pub(crate) const SEAL_BYTES: usize = 12;
 const HEADER_BYTES: usize = 100;
 
 /// Bytes before each page in the WAL.
-const FRAME_HEADER_BYTES: usize = 24;
+pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 
 const NAME: &CStr = c"concoord";
 
@@ -53,42 +57,42 @@ pub(crate) fn name() -> &'static CStr {
     NAME
 }
 
+/// Lets a connection share these checksums. It must be new, and use this layer.
+pub(crate) fn share(connection: &Connection, checksums: &Arc<Checksums>) {
+    let mut file: *mut sqlite3_file = ptr::null_mut();
+    // SAFETY: the connection is open, and no other thread uses it. SQLite sets the pointer to its
+    // database, which is a `File` if it has our methods.
+    unsafe {
+        let (main, operation) = (c"main".as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER);
+        ffi::sqlite3_file_control(connection.handle(), main, operation, (&raw mut file).cast());
+        assert!(!file.is_null() && ptr::eq((*file).pMethods, &raw const METHODS), "another VFS");
+        (*file.cast::<File>()).checksums = Some(Arc::clone(checksums));
+    }
+}
+
 /// Exchanges the end of a page with these bytes.
 fn swap_end(page: &mut Page, end: [u8; SEAL_BYTES]) -> [u8; SEAL_BYTES] {
     std::mem::replace(page.last_chunk_mut().expect("a page is longer than its seal"), end)
 }
 
-/// Returns the seal of a page that has none.
+/// Returns the checksum of a page that has no seal.
+fn checksum(page: &Page, offset: i64) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), page)
+}
+
+/// Returns the seal with that checksum.
 ///
 /// SQLite has computed the checksum of a frame in the WAL before the seal is added. That checksum
 /// adds up pairs of words (`a += x + b; b += y + a`), and so `c, -c, -c` counts as three zeros.
-fn seal(page: &Page, offset: i64) -> [u8; SEAL_BYTES] {
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), page);
+fn seal(checksum: u32) -> [u8; SEAL_BYTES] {
     let words = [checksum, checksum.wrapping_neg(), checksum.wrapping_neg()].map(u32::to_ne_bytes);
     words.as_flattened().try_into().expect("a seal has three words")
 }
 
-/// Removes the seal. Returns whether it was right.
-fn unseal(page: &mut Page, offset: i64) -> bool {
-    swap_end(page, [0; SEAL_BYTES]) == seal(page, offset)
-}
-
-/// Checks the bytes of a read. Returns whether SQLite may have them.
-fn check(kind: Kind, bytes: &mut [u8], offset: i64) -> bool {
-    let length = bytes.len();
-    match (kind, bytes.last_chunk_mut()) {
-        (Kind::Database | Kind::Wal, Some(page)) if length == PAGE_BYTES => unseal(page, offset),
-        // A recovery reads whole frames, and a torn one is no error. SQLite's checksum must find
-        // it, even if only the seal is missing.
-        (Kind::Wal, Some(page)) if length == FRAME_HEADER_BYTES + PAGE_BYTES => {
-            if !unseal(page, offset + FRAME_HEADER_BYTES as i64) {
-                swap_end(page, [0xff; SEAL_BYTES]);
-            }
-            true
-        }
-        (Kind::Database, _) => offset + length as i64 <= HEADER_BYTES as i64,
-        (Kind::Wal | Kind::Journal, _) => true,
-    }
+/// Removes the seal. Returns the checksum, if the seal was right.
+fn unseal(page: &mut Page, offset: i64) -> Option<u32> {
+    let found = swap_end(page, [0; SEAL_BYTES]);
+    Some(checksum(page, offset)).filter(|checksum| seal(*checksum) == found)
 }
 
 /// An open file. The file of the inner VFS follows it in the memory that SQLite provides.
@@ -96,13 +100,35 @@ fn check(kind: Kind, bytes: &mut [u8], offset: i64) -> bool {
 struct File {
     base: sqlite3_file,
     kind: Kind,
+    /// A journal has none.
+    checksums: Option<Arc<Checksums>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Database,
-    Wal,
-    Journal,
+impl File {
+    /// Checks the bytes of a read. Returns whether SQLite may have them.
+    fn check(&self, bytes: &mut [u8], offset: i64) -> bool {
+        let length = bytes.len();
+        let is_current = |checksum| {
+            self.checksums.as_ref().is_none_or(|all| all.is_current(self.kind, offset, checksum))
+        };
+        match (self.kind, bytes.last_chunk_mut()) {
+            (Kind::Database | Kind::Wal, Some(page)) if length == PAGE_BYTES => {
+                unseal(page, offset).is_some_and(is_current)
+            }
+            // A recovery reads whole frames, and a torn one is no error. SQLite's checksum must find
+            // it, even if only the seal is missing. A commit also reads whole frames, to compute that
+            // checksum again, which must not make an outdated one valid.
+            (Kind::Wal, Some(page)) if length == FRAME_HEADER_BYTES + PAGE_BYTES => {
+                let checksum = unseal(page, offset + FRAME_HEADER_BYTES as i64);
+                if checksum.is_none() {
+                    swap_end(page, [0xff; SEAL_BYTES]);
+                }
+                is_current(checksum.unwrap_or(0))
+            }
+            (Kind::Database, _) => offset + length as i64 <= HEADER_BYTES as i64,
+            (Kind::Wal | Kind::Journal | Kind::Checksums, _) => true,
+        }
+    }
 }
 
 /// Calls a method of the inner file. `$file` must be a [`File`] that [`open`] has opened.
@@ -126,7 +152,7 @@ macro_rules! forward {
 
 static METHODS: sqlite3_io_methods = sqlite3_io_methods {
     iVersion: 2,
-    xClose: forward!(xClose() -> c_int),
+    xClose: Some(close),
     xRead: Some(read),
     xWrite: Some(write),
     xTruncate: forward!(xTruncate(size: i64) -> c_int),
@@ -159,15 +185,29 @@ unsafe extern "C" fn open(
         _ => Kind::Journal,
     };
     // SAFETY: `vfs` is the one that `name` has registered. So `file` has room for both files, and
-    // is aligned to 8 bytes. SQLite closes a file if and only if it has methods.
+    // is aligned to 8 bytes. SQLite closes a file if and only if it has methods. It opens a WAL
+    // with a name that leads to the open database, and with the same VFS.
     unsafe {
         let (vfs, file) = ((*vfs).pAppData.cast::<sqlite3_vfs>(), file.cast::<File>());
         let inner = file.add(1).cast::<sqlite3_file>();
         inner.write(sqlite3_file { pMethods: ptr::null() });
         let code = (*vfs).xOpen.expect("a VFS opens files")(vfs, name, inner, flags, out_flags);
         let methods = if (*inner).pMethods.is_null() { ptr::null() } else { &raw const METHODS };
-        file.write(File { base: sqlite3_file { pMethods: methods }, kind });
+        let checksums = if kind == Kind::Wal && !methods.is_null() {
+            (*ffi::sqlite3_database_file_object(name).cast::<File>()).checksums.clone()
+        } else {
+            None
+        };
+        file.write(File { base: sqlite3_file { pMethods: methods }, kind, checksums });
         code
+    }
+}
+
+unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    unsafe {
+        (*file.cast::<File>()).checksums = None;
+        call!(file.xClose())
     }
 }
 
@@ -183,10 +223,9 @@ unsafe extern "C" fn read(
         return code;
     }
     // SAFETY: as above. The read has set all bytes: a short one fills the rest with zeros.
-    let (kind, bytes) = unsafe {
-        ((*file.cast::<File>()).kind, slice::from_raw_parts_mut(to.cast(), length as usize))
-    };
-    if check(kind, bytes, offset) { code } else { ffi::SQLITE_IOERR_DATA }
+    let (file, bytes) =
+        unsafe { (&*file.cast::<File>(), slice::from_raw_parts_mut(to.cast(), length as usize)) };
+    if file.check(bytes, offset) { code } else { ffi::SQLITE_IOERR_DATA }
 }
 
 unsafe extern "C" fn write(
@@ -195,21 +234,26 @@ unsafe extern "C" fn write(
     length: c_int,
     offset: i64,
 ) -> c_int {
-    #[cfg(test)]
-    if let Some(code) = crate::faults::before(crate::faults::Call::Write) {
-        return code;
-    }
+    // SAFETY: SQLite passes an open file. The inner file is not a part of this reference.
+    let File { kind, checksums, .. } = unsafe { &*file.cast::<File>() };
     let mut page: Page;
-    // SAFETY: SQLite passes an open file.
-    if length as usize == PAGE_BYTES && unsafe { (*file.cast::<File>()).kind } != Kind::Journal {
+    if length as usize == PAGE_BYTES && *kind != Kind::Journal {
         // SAFETY: SQLite passes `length` bytes, and initializes all of a page.
         page = unsafe { from.cast::<Page>().read() };
-        let seal = seal(&page, offset);
-        if swap_end(&mut page, seal) != [0; SEAL_BYTES] {
+        let checksum = checksum(&page, offset);
+        if swap_end(&mut page, seal(checksum)) != [0; SEAL_BYTES] {
             // The file has no room for seals.
             return ffi::SQLITE_IOERR_DATA;
         }
         from = page.as_ptr().cast();
+        // If the write fails, SQLite repeats it before it reads this place.
+        if let Some(checksums) = checksums {
+            checksums.written(*kind, offset, checksum);
+        }
+    }
+    #[cfg(test)]
+    if let Some(code) = crate::faults::before(crate::faults::Call::Write) {
+        return code;
     }
     // SAFETY: the file is open, and `from` has `length` bytes: those of SQLite, or `page`.
     match unsafe { call!(file.xWrite(from, length, offset)) } {
@@ -221,8 +265,12 @@ unsafe extern "C" fn write(
 
 unsafe extern "C" fn sync(file: *mut sqlite3_file, flags: c_int) -> c_int {
     #[cfg(test)]
-    if let Some(code) = crate::faults::before(crate::faults::Call::Sync) {
-        return code;
+    {
+        // SAFETY: SQLite passes an open file.
+        let kind = unsafe { (*file.cast::<File>()).kind };
+        if let Some(code) = crate::faults::before(crate::faults::Call::Sync(kind)) {
+            return code;
+        }
     }
     // SAFETY: SQLite passes an open file.
     unsafe { call!(file.xSync(flags)) }

@@ -9,7 +9,6 @@ use rusqlite::Connection;
 
 use crate::database::Database;
 use crate::error::{Error, Result};
-use crate::mark::Mark;
 use crate::{lock, records};
 
 pub(crate) struct Writer<'a> {
@@ -25,6 +24,7 @@ impl<'a> Writer<'a> {
         // The views that kept the WAL after the last commit have probably ended.
         database.limit_wal(&connection);
         let mut writer = Self { database, connection, error: None };
+        writer.write(|to| database.save_checksums(to))?;
         writer.write(|to| Ok(to.prepare_cached("BEGIN IMMEDIATE")?.execute([])?))?;
         Ok(writer)
     }
@@ -50,7 +50,8 @@ impl Transaction for Writer<'_> {
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), StoreError> {
-        let mark = self.write(Mark::advance)?;
+        let mark = *lock(&self.database.mark);
+        let mark = self.write(|to| mark.after_commit(to))?;
         self.write(|to| Ok(to.prepare_cached("COMMIT")?.execute([])?))?;
         // The commit is durable. An error that lasts is for the next transaction.
         drop(self.database.failure.note(mark.write(&self.database.file).map_err(Error::from)));

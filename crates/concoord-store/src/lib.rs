@@ -14,7 +14,8 @@
 //! - A table is deleted only when the head does not name it, and no handle of it is left.
 //! - A record that is not what was written is an [error](StoreError::Damaged), never a result.
 //! - Each table has a [`Summary`], which each write updates. A slow scan computes it again, and so
-//!   finds a write that the disk has lost. So does each reader of a [whole table](WholeTable).
+//!   finds an outdated record that the backend has not reported. So does each reader of a
+//!   [whole table](WholeTable).
 //!
 //! A [`Backend`](backend::Backend) only keeps the records. This crate has the one in memory.
 

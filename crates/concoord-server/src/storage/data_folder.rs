@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use concoord_core::format::wal;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
+use concoord_sqlite::Sqlite;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
 use super::storage_error::StorageError;
@@ -367,8 +368,7 @@ impl Content {
 fn is_store(name: &str) -> bool {
     let parts = name.strip_prefix(STORE).and_then(|rest| rest.split_at_checked(16));
     parts.is_some_and(|(id, suffix)| {
-        id.bytes().all(|digit| digit.is_ascii_hexdigit())
-            && ["", "-wal", "-journal"].contains(&suffix)
+        id.bytes().all(|digit| digit.is_ascii_hexdigit()) && Sqlite::is_suffix(suffix)
     })
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use concoord_store::{Store, StoreError};
 use fastrand::Rng;
 
-use crate::support::{Folder, Records, fill, head, keys, read, read_table, verify};
+use crate::support::{Folder, Records, fill, head, keys, read, read_table};
 
 const PAGE: usize = 4096;
 
@@ -51,7 +51,8 @@ fn reports_damage(store: Result<Store, StoreError>, records: &Records) -> bool {
 fn places(folder: &Folder, name: &str, random: &mut Rng) -> Vec<(u64, u8)> {
     let (header, bytes) = (if name == "store" { 100 } else { 56 }, folder.bytes(name));
     let pages = (0..bytes).step_by(1024).map(|at| random.u64(at..bytes.min(at + 1024)));
-    let places: Vec<_> = (0..header).chain(pages).chain([6144, 6159, bytes - 1]).collect();
+    let places: Vec<_> =
+        (0..header).chain(pages).chain([6144, 6152, 6160, 6175, bytes - 1]).collect();
     places.into_iter().map(|at| (at, random.u8(..8))).collect()
 }
 
@@ -123,7 +124,7 @@ fn file_that_is_cut_or_has_a_page_in_another_place_gives_no_wrong_answer() {
             assert!(is_reported || bytes.len() > at);
         }
     }
-    for name in ["store", "store-wal"] {
+    for name in ["store", "store-wal", "store-sums"] {
         let folder = crashed.copy();
         fs::write(folder.path(name), []).unwrap();
         assert!(reports_damage(Store::open(folder.backend()), &records), "{name}");
@@ -131,24 +132,33 @@ fn file_that_is_cut_or_has_a_page_in_another_place_gives_no_wrong_answer() {
 }
 
 #[test]
-fn scan_finds_each_lost_write() {
+fn one_intact_copy_of_the_checksums_is_enough() {
+    let (original, store, records) = filled();
+    let crashed = original.copy();
+    drop(store);
+    for original in [original, crashed] {
+        for (places, is_damage) in [(&[9][..], false), (&[4105], false), (&[9, 4105], true)] {
+            let folder = original.copy();
+            places.iter().for_each(|at| flip(&folder, "store-sums", *at, 0));
+            assert_eq!(reports_damage(Store::open(folder.backend()), &records), is_damage);
+        }
+    }
+}
+
+#[test]
+fn outdated_page_gives_no_wrong_answer() {
     let folder = Folder::new();
     fill(&folder.store(), (0..1200).step_by(2), 50).unwrap();
     let old = fs::read(folder.path("store")).unwrap();
     fill(&folder.store(), (0..1200).step_by(45), 50).unwrap();
-    let (new, state) = (fs::read(folder.path("store")).unwrap(), read(&head(&folder.store())));
-    let mut found_by_scan = 0;
+    let records = read(&head(&folder.store())).remove("t").unwrap();
+    let (new, mut outdated) = (fs::read(folder.path("store")).unwrap(), 0);
     for (number, page) in old.chunks(PAGE).enumerate() {
         let mut mixed = new.clone();
         mixed[number * PAGE..][..PAGE].copy_from_slice(page);
-        fs::write(folder.path("store"), mixed).unwrap();
-        let error = match Store::open(folder.backend()) {
-            Ok(store) => verify(&store).inspect_err(|_| found_by_scan += 1).map(|()| {
-                assert!(read(&head(&store)) == state, "page {number}");
-            }),
-            Err(error) => Err(error),
-        };
-        assert!(matches!(error, Ok(()) | Err(StoreError::Damaged(_))), "{error:?}");
+        fs::write(folder.path("store"), &mixed).unwrap();
+        assert_eq!(reports_damage(Store::open(folder.backend()), &records), mixed != new);
+        outdated += u32::from(mixed != new);
     }
-    assert!(found_by_scan > 5, "{found_by_scan}");
+    assert!(outdated > 5, "{outdated}");
 }

@@ -20,14 +20,14 @@ fn first_transaction_creates_private_files() {
     assert_eq!(folder.names(), [""; 0]);
     fill(&store, 0..3, 3).unwrap();
     let view = head(&store);
-    assert_eq!(folder.names(), ["store", "store-wal"]);
+    assert_eq!(folder.names(), ["store", "store-sums", "store-wal"]);
     for name in folder.names() {
         assert_eq!(fs::metadata(folder.path(&name)).unwrap().permissions().mode() & 0o777, 0o600);
     }
     drop(store);
     assert_eq!(read(&view)["t"].len(), 3);
     drop(view);
-    assert_eq!(folder.names(), ["store"]);
+    assert_eq!(folder.names(), ["store", "store-sums"]);
 }
 
 #[test]
