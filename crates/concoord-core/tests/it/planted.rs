@@ -349,8 +349,8 @@ fn an_outdated_backup_is_found() {
 }
 
 #[test]
-fn a_lost_write_that_is_loaded_is_found() {
-    let by = [REPLICAS_DIFFER, LOST_WRITE, APPLIED_TWICE, STALE_READ];
+fn an_outdated_record_that_is_loaded_is_found() {
+    let by = [REPLICAS_DIFFER, FALSE_DIVERGENCE, LOST_WRITE, APPLIED_TWICE, STALE_READ];
     is_found("loaded-table-unchecked", &by, damaged_store);
 }
 

@@ -18,6 +18,8 @@ use crate::world::clients::object;
 use crate::world::disk::End;
 use crate::world::stores::Damage;
 
+const DAMAGES: [Damage; 3] = [Damage::FlippedBit, Damage::LostWrite, Damage::OutdatedRecord];
+
 /// Clients call during each fault, and almost each entry is a checkpoint.
 #[test]
 fn checkpoints_survive_faults() {
@@ -83,12 +85,9 @@ pub(crate) fn damaged_store(seed: u64) -> World {
     let replicas = 2 + world.random.below(3) as usize;
     cluster(&mut world, replicas);
     let node = world.random.below(replicas as u64) as usize;
-    let (id, damage) =
-        (world.id(node), *world.random.choose(&[Damage::FlippedBit, Damage::LostWrite]));
+    let (id, damage) = (world.id(node), *world.random.choose(&DAMAGES));
     damage_under_load(&mut world, node, damage);
-    // A new worker loads single records. It can't tell that one of them is outdated.
-    let may_restart = world.durable && (!world.hosted || damage == Damage::FlippedBit);
-    if may_restart && replicas > 2 && world.random.chance(50) {
+    if world.durable && replicas > 2 && world.random.chance(50) {
         let end = any_end(&mut world);
         world.crash(node, end);
         world.start(node, vec![]);
@@ -125,7 +124,7 @@ fn cluster_says_why_a_damaged_replica_waits_for_a_dead_one() {
 
 #[test]
 fn only_replica_stops_if_its_store_is_damaged() {
-    for (seed, damage) in (0..10).zip([Damage::FlippedBit, Damage::LostWrite].into_iter().cycle()) {
+    for (seed, damage) in (0..12).zip(DAMAGES.into_iter().cycle()) {
         let mut world = World::new(seed);
         (world.durable, world.hosted) = (true, seed % 4 < 2);
         cluster(&mut world, 1);

@@ -13,6 +13,7 @@ mod lock_clients;
 mod migrations;
 mod network;
 mod nodes;
+mod store_file;
 pub(crate) mod stores;
 mod worker_process;
 mod workers;
@@ -39,7 +40,6 @@ use self::disk::{Disk, End};
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
-use self::stores::Damage;
 use self::workers::Worker;
 use crate::history::Operation;
 
@@ -153,7 +153,7 @@ pub(crate) struct World {
     /// The share of checkpoints that a worker does not complete.
     pub(crate) failed_checkpoints_percent: u64,
     /// What a test has done to a store.
-    damage: Option<Damage>,
+    has_damaged_store: bool,
     /// Whether a worker has run a call that crashes those in `crash_on_poison`.
     has_run_poison: bool,
     /// Nodes that run as witnesses.
@@ -245,7 +245,7 @@ impl World {
             release: Versions::SUPPORTED,
             starts_at_version_1: false,
             failed_checkpoints_percent: 0,
-            damage: None,
+            has_damaged_store: false,
             has_run_poison: false,
             witnesses: BTreeSet::new(),
             crash_on_poison: BTreeSet::new(),

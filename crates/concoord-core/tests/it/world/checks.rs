@@ -176,7 +176,7 @@ impl World {
 
     fn may_stores_differ(&self) -> bool {
         let is_skipped_elsewhere = self.has_run_poison && !self.crash_on_poison.is_empty();
-        self.has_diverged || self.damage.is_some() || is_skipped_elsewhere
+        self.has_diverged || self.has_damaged_store || is_skipped_elsewhere
     }
 
     /// Checks that all stores have the same keys and versions at the checkpoint with that index and

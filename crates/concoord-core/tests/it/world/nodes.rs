@@ -101,7 +101,7 @@ impl World {
                 Err(FatalError::Version(_) | FatalError::Restore(RestoreError::Version(_))) => {
                     return self.record("old release refused its data");
                 }
-                Err(error @ FatalError::Restore(_)) if self.damage.is_some() => {
+                Err(error @ FatalError::Restore(_)) if self.has_damaged_store => {
                     slot.stopped = Some(Err(error));
                     return self.record("damaged store refused");
                 }

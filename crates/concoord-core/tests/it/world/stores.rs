@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_core::replica::{Event, StoreAction};
-use concoord_store::backend::{Backend, BackendView, Record, TableId, Transaction};
-use concoord_store::{Checkpoint, Memory, Store, StoreError};
+use concoord_store::backend::{Backend, BackendView, Record, TableId};
+use concoord_store::{Checkpoint, Store, StoreError};
 
+use super::store_file::File;
 use super::{SimEvent, Time, World};
 
 /// The pause before a commit is tried again on a full disk.
@@ -19,22 +19,11 @@ const RETRY: Time = 100_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     FlippedBit,
-    /// The record is as before the last checkpoint.
+    /// The last write of the record is lost. The backend finds that at each access, as SQLite's does.
     LostWrite,
-}
-
-/// The records, which outlive the process.
-#[derive(Clone, Default)]
-struct File(Arc<Memory>);
-
-impl Backend for File {
-    fn view(&self) -> Result<Box<dyn BackendView>, StoreError> {
-        self.0.view()
-    }
-
-    fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError> {
-        self.0.begin()
-    }
+    /// A bug has left a record of the state machine as before the last checkpoint. Only the
+    /// summaries and the digests can tell.
+    OutdatedRecord,
 }
 
 pub(super) struct StoreThread {
@@ -89,6 +78,12 @@ impl StoreThread {
     fn flaws(&self, damage: Damage) -> Vec<(TableId, Bytes, Option<Record>)> {
         while self.store.delete_unused().unwrap() {}
         let (now, mut flaws) = (self.file.view().unwrap(), Vec::new());
+        let head = self.store.head().unwrap();
+        let is_of_machine = |key: &[u8], record: &Record| {
+            let view = &head.as_ref().unwrap().view;
+            let found = view.reader().get(&view.tables()["machine"], key).unwrap();
+            found.is_some_and(|found| found.value == record.value)
+        };
         // The first table has only the head.
         for table in now.tables().unwrap().into_iter().skip(1) {
             let mut visit = |key: &[u8], record: Record| {
@@ -96,10 +91,15 @@ impl StoreThread {
                     (Damage::FlippedBit, _) => {
                         Some(Record { version: record.version ^ 1, ..record.clone() })
                     }
-                    (Damage::LostWrite, Some(earlier)) => earlier.get(table, key).unwrap(),
-                    (Damage::LostWrite, None) => return ControlFlow::Break(()),
+                    (Damage::LostWrite | Damage::OutdatedRecord, Some(earlier)) => {
+                        earlier.get(table, key).unwrap()
+                    }
+                    (Damage::LostWrite | Damage::OutdatedRecord, None) => {
+                        return ControlFlow::Break(());
+                    }
                 };
-                if flawed != Some(record) {
+                let is_suitable = damage != Damage::OutdatedRecord || is_of_machine(key, &record);
+                if is_suitable && flawed != Some(record) {
                     flaws.push((table, Bytes::copy_from_slice(key), flawed));
                 }
                 ControlFlow::Continue(())
@@ -209,7 +209,7 @@ impl World {
 
     pub(super) fn report_store_error(&mut self, node: usize, error: StoreError) {
         let is_damage = matches!(error, StoreError::Damaged(_));
-        assert!(!is_damage || self.damage.is_some(), "no store was damaged, but {error}");
+        assert!(!is_damage || self.has_damaged_store, "no store was damaged, but {error}");
         self.record(if is_damage { "store damage found" } else { "store failed" });
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::StoreFailed(error)));
@@ -228,11 +228,15 @@ impl World {
             return false;
         }
         let (table, key, record) = self.random.choose(&flaws).clone();
-        let mut transaction = thread.file.begin().unwrap();
-        transaction.set(table, &key, record).unwrap();
-        transaction.commit().unwrap();
+        if damage == Damage::LostWrite {
+            thread.file.lose_write(table, key.clone());
+        } else {
+            let mut transaction = thread.file.begin().unwrap();
+            transaction.set(table, &key, record).unwrap();
+            transaction.commit().unwrap();
+        }
         self.trace(node, || format!("{damage:?} at {key:?} in {table:?}"));
-        self.damage = Some(damage);
+        self.has_damaged_store = true;
         true
     }
 }

@@ -19,7 +19,6 @@ use concoord_store::Table;
 
 use super::World;
 use super::hosted_objects::{HostedObjects, name_of};
-use super::stores::Damage;
 use crate::list::List;
 
 #[derive(Default)]
@@ -227,8 +226,7 @@ impl World {
         let slot = &mut self.nodes[node];
         let objects = &mut slot.worker.process.objects;
         objects.records.stored(number);
-        // A read can't tell an outdated record from the last one. Only the checks of the store do.
-        if !self.random.chance(20) || self.damage == Some(Damage::LostWrite) {
+        if !self.random.chance(20) {
             return;
         }
         match objects.read() {
