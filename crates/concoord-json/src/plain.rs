@@ -65,6 +65,14 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
         Value::Instance(it) if matches!(it.kind, InstanceKind::Enum | InstanceKind::ValueEnum) => {
             write(it.values().nth(1).unwrap_or(&Value::None), place, to)
         }
+        // A type such as `HttpUrl`, in a model that a built-in object has stored.
+        Value::Instance(it)
+            if it.module.starts_with("pydantic")
+                && let [(name, root)] = it.fields.as_slice()
+                && name == "root" =>
+        {
+            write(root, place, to)
+        }
         Value::Instance(it) => {
             let public = it.uncompared.iter().filter(|(name, _)| !name.starts_with('_'));
             join(['{', '}'], it.fields.iter().chain(public), to, |(name, item), to| {
@@ -119,6 +127,11 @@ mod tests {
     fn each_kind_of_value_has_a_plain_form() {
         for (tagged, plain) in [
             (r#"{"$tuple": [1, {"$set": ["a"]}]}"#, r#"[1,["a"]]"#),
+            (
+                r#"{"$instance": {"kind": "dataclass", "module": "pydantic.networks",
+                    "name": "HttpUrl", "fields": {"root": "http://a.b/"}}}"#,
+                r#""http://a.b/""#,
+            ),
             (r#"{"$int": "18446744073709551616"}"#, "18446744073709551616"),
             (r#"{"$float": "inf"}"#, "null"),
             (r#"{"$bytes": "00ff"}"#, r#""AP8=""#),
