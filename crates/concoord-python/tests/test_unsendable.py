@@ -11,7 +11,7 @@ from dev import CONCOORD
 from frames import WorkerProcess
 from unsendable import Shop
 
-from concoord._tools import findings
+from concoord import _findings as findings
 from concoord._tools.check import check
 from concoord.testing import Cluster, LocalObjects
 

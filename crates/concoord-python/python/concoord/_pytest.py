@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from concoord._tools import findings as _findings
+from concoord import _findings
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:

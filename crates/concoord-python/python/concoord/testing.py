@@ -32,9 +32,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.proxy import Proxy
+from concoord._findings import checking
 from concoord._host.local_objects import LocalObjects
 from concoord._interface import module_name
-from concoord._tools.findings import checking
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ import datetime
 import functools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from concoord import _findings
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.atomic_host import AtomicHost
@@ -15,7 +16,6 @@ from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy
 from concoord._interface import CREATE, REMOVE, module_name
 from concoord._records import check_argument
-from concoord._tools import findings
 from concoord.exception import BlockingReturn, FenceError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class LocalObjects:
         self._step = self._clock_ms = 0
         self._running: Any = None
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
-        findings.report(hosted.warnings())
+        _findings.report(hosted.warnings())
         with _Isolated(None):
             self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
         self._host.first_token = lambda: self._step
