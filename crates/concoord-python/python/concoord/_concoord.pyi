@@ -9,6 +9,7 @@ __all__ = [
     "BUILTIN_CLASSES",
     "FINGERPRINT_BYTES_MAX",
     "IS_PORTABLE",
+    "JSON_MARK",
     "OPEN_FILES_FOLDER",
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
@@ -27,7 +28,10 @@ __all__ = [
     "close_all",
     "decode",
     "encode",
+    "first_token",
+    "plain_json",
     "run",
+    "running_caller",
 ]
 
 __version__: Final[str]
