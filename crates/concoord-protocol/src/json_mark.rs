@@ -54,7 +54,7 @@ pub fn without_mark(arguments: &[u8]) -> Option<Bytes> {
 /// Returns the fields and messages if this is the worker's refusal of marked arguments.
 #[must_use]
 pub fn field_errors(exception: &Exception) -> Option<&Value> {
-    if (&*exception.module, &*exception.name) != ("concoord._json.errors", "ArgumentError") {
+    if (&*exception.module, &*exception.name) != ("concoord", "ArgumentError") {
         return None;
     }
     let attributes = &exception.details.as_ref()?.attributes;

@@ -16,8 +16,8 @@ from uuid import UUID
 
 import attrs
 import pydantic
-from annotated_types import Gt, MaxLen
-from typing_extensions import NotRequired, TypeAliasType, TypedDict
+from annotated_types import Gt, Lt, MaxLen
+from typing_extensions import NotRequired, Self, TypeAliasType, TypedDict
 
 import concoord
 from concoord.exception import BlockingReturn, UnblockingReturn
@@ -79,6 +79,11 @@ class Page(Generic[T]):
     rows: list[T]
 
 
+@dataclasses.dataclass
+class Days(Page[datetime.date]):
+    next: Self | None = None
+
+
 class Point(NamedTuple):
     x: float
     y: float = 0.0
@@ -113,6 +118,7 @@ class Order(pydantic.BaseModel):
     lines: list[Line]
     due: datetime.date | None = None
     parent: Order | None = None
+    note: str = None
 
 
 @pydantic.dataclasses.dataclass
@@ -149,12 +155,13 @@ ANNOTATIONS = {
     "entry": "Entry",
     "chain": "Left | Right",
     "page": "Page[UUID]",
+    "days": "Days",
     "point": "Point",
     "session": "Session",
     "box": "Box",
     "order": "Order",
     "coupons": "list[Coupon]",
-    "positive": "Annotated[int, Gt(0), 'a remark']",
+    "positive": "Annotated[int, Gt(0), Lt(float('inf')), 'a remark']",
     "short": "Annotated[list[str], MaxLen(2)]",
     "pattern": "Annotated[str, pydantic.Field(pattern='^a')]",
     "json": "Json",

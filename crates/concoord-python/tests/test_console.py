@@ -39,8 +39,11 @@ with Lock(sys.argv[1], name="deploy"):
 
 
 @pytest.fixture
-def dev(tmp_path: Path) -> Iterator[Dev]:
-    with Dev(tmp_path) as dev:
+def dev(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Dev]:
+    """A cluster. A parameter is the source of a class `Notes` for it."""
+    source = getattr(request, "param", "")
+    (tmp_path / "notes.py").write_text(source)
+    with Dev(tmp_path, *(["notes.Notes"] if source else [])) as dev:
         yield dev
 
 
@@ -146,3 +149,33 @@ def test_console_asks_for_a_token_and_shows_names_as_text(dev: Dev, page: Page) 
     page.get_by_text("acquire(blocking, timeout)").click()
     page.get_by_role("button", name="Call acquire").click()
     expect(card(page, "Lock")).to_contain_text(re.compile(r"held by\s*console"))
+
+
+NOTES = """
+import dataclasses, decimal, enum
+
+class Floor(enum.Enum):
+    FIRST = "1"
+
+@dataclasses.dataclass
+class Size:
+    width: int
+
+class Notes:
+    def add(self, size: Size, floor: Floor, price: decimal.Decimal, note: str | None = None) -> str:
+        return f"{size} {floor} {price} {note!r}"
+"""
+
+
+@pytest.mark.parametrize("dev", [NOTES], ids=["notes"], indirect=True)
+def test_form_sends_what_the_annotations_need(dev: Dev, page: Page) -> None:
+    page.goto(f"{dev.url}/#token={dev.token}")
+    page.get_by_text("add(size, floor, price, note)").click()
+    form = page.locator("details[open]")
+    for name, text in {"size": '{"width": 2}', "floor": "1", "price": "1.10", "note": "5"}.items():
+        form.get_by_label(name).fill(text)
+    form.get_by_role("button", name="Call add").click()
+    expect(form.locator("output")).to_have_text("→ \"Size(width=2) Floor.FIRST 1.10 '5'\"")
+    form.get_by_label("size").fill('{"width": "wide"}')
+    form.get_by_role("button", name="Call add").click()
+    expect(form.locator("output")).to_contain_text("size.width: expected an integer, not a string")

@@ -1,6 +1,7 @@
 //! Calls with idempotency keys.
 
 use concoord_protocol::call::IdempotencyKey;
+use concoord_protocol::json_mark::JsonMark;
 use concoord_protocol::limits::{
     CLIENT_KEYED_BYTES_MAX, IDEMPOTENCY_KEY_LIFETIME, RESULT_BYTES_MAX,
 };
@@ -33,6 +34,17 @@ impl Harness {
     fn outcome(&self, session: u64, key: &str) -> Outcome {
         self.machine.read(&keyed(session, 99, key, Operation::GetOutcome.method())).unwrap()
     }
+}
+
+#[test]
+fn mark_for_json_concerns_neither_the_key_nor_a_class_that_is_not_hosted() {
+    let mut arguments = Arguments::default();
+    JsonMark::default().add_to(&mut arguments);
+    let arguments = arguments.encode().unwrap();
+    let mut harness = Harness::new();
+    let marked = Call { arguments, ..keyed(1, 1, "a", "increment_and_get") };
+    assert_eq!(harness.reply_to(marked), returned(1));
+    assert_eq!(harness.reply_to(keyed(2, 1, "a", "increment_and_get")), REPEATED);
 }
 
 #[test]

@@ -61,8 +61,9 @@ class Scope(NamedTuple):
         home = sys.modules.get(getattr(annotation, "__forward_module__", None) or "")
         # Of the names in a class, only classes count: a field `date` must not hide that type.
         nested = {name: it for name, it in vars(self.owner).items() if isinstance(it, type)}
+        variables = {it.__name__: it for it in getattr(self.owner, "__type_params__", ())}
         names = collections.ChainMap[str, Any](
-            nested,
+            nested | variables,
             self.module if home is None else vars(home),
             {self.owner.__name__: self.owner},
             vars(builtins),
@@ -129,6 +130,8 @@ class Shapes:
             return containers.union(parts, self.definitions)
         if getattr(origin, "_name", None) in _QUALIFIERS:
             return first
+        if getattr(origin, "_name", None) == "Self":
+            return self._class(scope.owner, scope.variables)
         if origin is None or origin in SINGLE:
             return SINGLE[origin or type(None)]
         if origin in containers.COLLECTIONS:
@@ -185,7 +188,9 @@ class Shapes:
         names = {it.key: it.name for it in attributes}
 
         def shape(name: str, annotation: Any, allows_none: bool) -> Shape:
-            return self.of(annotation, scope_of(cls, variables, name), allows_none=allows_none)
+            scope = scope_of(cls, {}, name)
+            scope = scope._replace(variables=self._inherited(cls, variables, scope.owner))
+            return self.of(annotation, scope, allows_none=allows_none)
 
         parameters = {
             key: Field(
@@ -197,6 +202,16 @@ class Shapes:
         }
         stored = [(it, shape(it.name, it.annotation, it.defaults_to_none)) for it in attributes]
         return records.record(cls, parameters, stored)
+
+    def _inherited(self, cls: type, variables: dict[Any, Shape], owner: type) -> dict[Any, Shape]:
+        """Return what the type variables of a base stand for, as in `class Days(Page[date])`."""
+        for base in () if cls is owner else vars(cls).get("__orig_bases__", cls.__bases__):
+            origin = typing.get_origin(base) or base
+            if owner in getattr(origin, "__mro__", ()):
+                parts = [self.of(it, scope_of(cls, variables)) for it in typing.get_args(base)]
+                given = dict(zip(getattr(origin, "__parameters__", ()), parts, strict=False))
+                return self._inherited(origin, given, owner)
+        return variables
 
     def _alias(self, key: object, name: str, build: Callable[[], Shape]) -> Shape:
         """Return the shape that a name stands for. Only a recursive one gets a definition."""

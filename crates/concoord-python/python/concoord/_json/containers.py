@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import functools
 import json
+import math
 import operator
 from collections import abc
 from typing import TYPE_CHECKING, Any
@@ -164,7 +165,7 @@ def constrained(inner: Shape, metadata: Iterable[object], definitions: Definitio
         if name.endswith("_length"):
             suffixes = {"string": "Length", "array": "Items", "object": "Properties"}
             argument.update((keyword + end, bound) for it, end in suffixes.items() if it in types)
-        elif type(bound) in {int, float}:
+        elif type(bound) is int or (type(bound) is float and math.isfinite(bound)):
             argument[keyword] = bound
 
     def read(value: Any, memo: Memo) -> Any:

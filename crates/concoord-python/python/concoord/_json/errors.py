@@ -33,6 +33,8 @@ class MismatchError(Exception):
 class ArgumentError(TypeError):
     """What the client gets. `json_mark.rs` recognizes this class by its name."""
 
+    __module__ = "concoord"  # users read it
+
     def __init__(self, flaws: list[tuple[Path, str]]) -> None:
         """Take a path and a message for each invalid part of the arguments."""
         self.errors = [

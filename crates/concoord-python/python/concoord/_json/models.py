@@ -78,11 +78,12 @@ def _schema(adapter: Any, mode: str, annotation: Any, definitions: Definitions) 
         # A model may have fields that JSON can't describe. It still validates.
         return {}
     definitions.update((prefix + name, each) for name, each in parts[1].items())
-    for each in parts[1].values():
-        for field in each.get("properties", {}).values():
-            # Pydantic does not check defaults, but validators of OpenAPI do.
+    for fields in (it.get("properties", {}) for it in parts[1].values()):
+        for name, field in fields.items():
+            # Pydantic does not check a default, as in `name: str = None`. Results may contain it.
             if "default" in field and type_of(field["default"]) not in definitions.types(field):
-                del field["default"]
+                default = {"const": field.pop("default")}
+                fields[name] = {"anyOf": [field, default]} if mode == "serialization" else field
     schema: Schema = parts[0]
     return schema
 

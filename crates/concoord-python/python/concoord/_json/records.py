@@ -124,6 +124,12 @@ def record(cls: Any, parameters: dict[str, Field], stored: list[tuple[Attribute,
         arguments = read_fields(parameters, None, value, memo)
         return constructed(lambda: cls(**arguments))
 
-    argument = object_schema(parameters, lambda it: it.argument) | {"additionalProperties": False}
+    argument = object_schema(parameters, lambda it: it.argument)
+    argument["additionalProperties"] = False
+    if is_tuple and parameters:
+        least = len(argument["required"])
+        items = list(argument["properties"].values())
+        array = {"type": "array", "prefixItems": items, "minItems": least, "maxItems": len(items)}
+        argument = {"anyOf": [argument, array]}
     fields = {it.key: Field(shape, is_required=True) for it, shape in stored}
     return Shape(read, argument, object_schema(fields, lambda it: it.result), (cls,))
