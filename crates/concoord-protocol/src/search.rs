@@ -159,7 +159,7 @@ mod tests {
         "a\u{10ffff}",
         "a\u{10ffff}b",
         "b",
-        "ba",
+        "bx",
         "c",
         "\u{d7ff}",
         "\u{e000}",
