@@ -175,6 +175,8 @@ class PostgreSQL:
         command += ["--protocol=prepared", "--max-tries=0", f"--define=accounts={self._accounts}"]
         command += [f"--client={clients}", f"--time={seconds}", self._database]
         output, used_us = run(*command, stdin=PGBENCH_SCRIPT)
+        if "tps =" not in output:
+            sys.exit(f"pgbench made no transfer. On a busy machine, raise --seconds.\n{output}")
         per_second, retries, transfers = (
             float(re.findall(rf"{label} ([\d.]+)", output)[0])
             for label in ("tps =", "total number of retries:", "actually processed:")
@@ -254,12 +256,10 @@ def running_systems(options: argparse.Namespace, accounts: int) -> Iterator[list
 
 def compare(systems: list[System], clients: int, options: argparse.Namespace) -> None:
     """Measure one load, and print a row for each system."""
-    for system in systems:
-        system.transfer(clients, 1)  # warms up
-    rounds = [
+    _warm_up, *rounds = (
         [system.transfer(clients, options.seconds) for system in systems]
-        for _ in range(options.rounds)
-    ]
+        for _ in range(1 + options.rounds)
+    )
     ours = median(figures[0].per_second for figures in rounds)
     for system, figures in zip(systems, zip(*rounds, strict=True), strict=True):
         rates, retries, generator_us = zip(*figures, strict=True)
@@ -292,6 +292,8 @@ def main() -> None:
     add("--rounds", type=int, default=5)
     add("--seconds", type=int, default=4, help="how long each load runs")
     options = parser.parse_args()
+    # As after Ctrl-C, end the servers and delete their data.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     print(
         f"{'':30}{'transfers/s':>12}{'rounds':>20}{'ConCoord/this':>15}{'retries':>10}"
         f"{'generator µs':>14}\n{'(both per transfer)':>101}"
