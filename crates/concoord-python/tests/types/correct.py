@@ -124,3 +124,9 @@ async def found_with_asyncio(session: concoord.Session, room: AsyncRoom) -> None
     assert_type([name async for name in session.objects(AsyncRoom, after="a")], list[str])
     plain = aio.proxy_for(rooms.Room)(session=session)
     assert_type((await concoord.exists(room), await concoord.remove(plain)), tuple[bool, bool])
+
+
+def fenced(room: Room, door: Door, awaited: AsyncRoom, awaited_door: AsyncDoor) -> None:
+    assert_type((concoord.caller().name, concoord.fencing_token()), tuple[str, int])
+    assert_type(room.guarded_by(door, 7), Room)
+    assert_type(awaited.guarded_by(awaited_door, 7), AsyncRoom)
