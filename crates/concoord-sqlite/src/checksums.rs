@@ -35,6 +35,9 @@ use crate::file::{self, Kind};
 use crate::lock;
 use crate::vfs::{FRAME_HEADER_BYTES, PAGE_BYTES};
 
+const WAL_HEADER_BYTES: usize = 32;
+const FRAME_BYTES: usize = FRAME_HEADER_BYTES + PAGE_BYTES;
+
 const BLOCK_BYTES: usize = 4096;
 const BLOCK_PAGES: usize = BLOCK_BYTES / size_of::<u32>();
 
@@ -46,6 +49,7 @@ pub(crate) struct Checksums(Mutex<Lists>);
 struct Lists {
     pages: List,
     frames: List,
+    frame_headers: List,
     /// Until then a read is noted like a write: SQLite must read to recover its WAL, and to tell
     /// the format. [`Checksums::load`] checks these reads.
     is_loaded: bool,
@@ -84,18 +88,19 @@ impl List {
 }
 
 impl Lists {
-    /// Returns the list and the position for the page at that offset.
+    /// Returns the list and the position for the page or the header of a frame at that offset.
     fn entry(&mut self, kind: Kind, offset: i64) -> (&mut List, usize) {
-        if kind == Kind::Wal {
-            (&mut self.frames, offset as usize / (FRAME_HEADER_BYTES + PAGE_BYTES))
-        } else {
-            (&mut self.pages, offset as usize / PAGE_BYTES)
+        let offset = offset as usize;
+        if kind != Kind::Wal {
+            return (&mut self.pages, offset / PAGE_BYTES);
         }
+        let is_header = offset % FRAME_BYTES == WAL_HEADER_BYTES;
+        (if is_header { &mut self.frame_headers } else { &mut self.frames }, offset / FRAME_BYTES)
     }
 }
 
 impl Checksums {
-    /// Notes the write of a page.
+    /// Notes the write of a page, or of the header of a frame.
     pub(crate) fn written(&self, kind: Kind, offset: i64, checksum: u32) {
         let mut lists = lock(&self.0);
         let (list, index) = lists.entry(kind, offset);
@@ -134,8 +139,8 @@ impl Checksums {
                 return Err(damaged("a page has a wrong checksum"));
             }
         }
-        let frames = std::mem::take(&mut lists.frames);
-        *lists = Lists { pages, frames, is_loaded: true, changed, first_copy: 1 - copy };
+        let read = std::mem::take(&mut *lists);
+        *lists = Lists { pages, is_loaded: true, changed, first_copy: 1 - copy, ..read };
         Ok(())
     }
 

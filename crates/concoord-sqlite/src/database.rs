@@ -131,7 +131,11 @@ impl Database {
         }
         let checksums_file = options().create(true).open(Kind::Checksums.path(&path))?;
         checksums.load(&checksums_file, mark.digest)?;
-        // The last process may have ended before it synced what the next save relies on.
+        // The last process may have ended before a sync. The next save relies on these files, and
+        // the replica deletes its log up to the commit that it finds here.
+        if bytes(&path, Kind::Wal)? > 0 {
+            file::sync(&options().open(Kind::Wal.path(&path))?, Kind::Wal)?;
+        }
         file::sync(&checksums_file, Kind::Checksums)?;
         file::sync(&file, Kind::Database)?;
         let folder = path.parent().expect("a file is in a folder");
@@ -151,7 +155,10 @@ impl Database {
 
     pub(crate) fn take_reader(&self) -> Result<Connection> {
         let idle = lock(&self.readers).pop();
-        idle.map_or_else(|| connect(&self.path, READER_CACHE_KIB, &self.checksums), Ok)
+        let connect = || connect(&self.path, READER_CACHE_KIB, &self.checksums);
+        // While the WAL is empty, a new connection reads the first page without a lock. The writer
+        // may replace that page meanwhile, so only a second failure counts.
+        idle.map_or_else(|| connect().or_else(|_| connect()), Ok)
     }
 
     pub(crate) fn return_reader(&self, reader: Connection) {

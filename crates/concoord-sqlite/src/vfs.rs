@@ -80,6 +80,11 @@ fn checksum(page: &Page, offset: i64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), page)
 }
 
+/// Returns the checksum of the header of a frame, which has the number of its page.
+fn header_checksum(frame: &[u8]) -> u32 {
+    crc32c::crc32c(frame.get(..FRAME_HEADER_BYTES).expect("a frame has a header"))
+}
+
 /// Returns the seal with that checksum.
 ///
 /// SQLite has computed the checksum of a frame in the WAL before the seal is added. That checksum
@@ -108,22 +113,24 @@ impl File {
     /// Checks the bytes of a read. Returns whether SQLite may have them.
     fn check(&self, bytes: &mut [u8], offset: i64) -> bool {
         let length = bytes.len();
-        let is_current = |checksum| {
+        let is_current = |offset, checksum| {
             self.checksums.as_ref().is_none_or(|all| all.is_current(self.kind, offset, checksum))
         };
         match (self.kind, bytes.last_chunk_mut()) {
             (Kind::Database | Kind::Wal, Some(page)) if length == PAGE_BYTES => {
-                unseal(page, offset).is_some_and(is_current)
+                unseal(page, offset).is_some_and(|checksum| is_current(offset, checksum))
             }
             // A recovery reads whole frames, and a torn one is no error. SQLite's checksum must find
             // it, even if only the seal is missing. A commit also reads whole frames, to compute that
             // checksum again, which must not make an outdated one valid.
             (Kind::Wal, Some(page)) if length == FRAME_HEADER_BYTES + PAGE_BYTES => {
-                let checksum = unseal(page, offset + FRAME_HEADER_BYTES as i64);
+                let page_offset = offset + FRAME_HEADER_BYTES as i64;
+                let checksum = unseal(page, page_offset);
                 if checksum.is_none() {
                     swap_end(page, [0xff; SEAL_BYTES]);
                 }
-                is_current(checksum.unwrap_or(0))
+                is_current(page_offset, checksum.unwrap_or(0))
+                    && is_current(offset, header_checksum(bytes))
             }
             (Kind::Database, _) => offset + length as i64 <= HEADER_BYTES as i64,
             (Kind::Wal | Kind::Journal | Kind::Checksums, _) => true,
@@ -250,6 +257,12 @@ unsafe extern "C" fn write(
         if let Some(checksums) = checksums {
             checksums.written(*kind, offset, checksum);
         }
+    } else if let (Kind::Wal, FRAME_HEADER_BYTES, Some(checksums)) =
+        (kind, length as usize, checksums)
+    {
+        // SAFETY: SQLite passes `length` bytes, and initializes all of a header.
+        let header = unsafe { slice::from_raw_parts(from.cast(), FRAME_HEADER_BYTES) };
+        checksums.written(*kind, offset, header_checksum(header));
     }
     #[cfg(test)]
     if let Some(code) = crate::faults::before(crate::faults::Call::Write) {

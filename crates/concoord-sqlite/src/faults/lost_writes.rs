@@ -57,6 +57,16 @@ impl History {
         Ok(())
     }
 
+    /// Leaves frames in the WAL, which the next commit overwrites.
+    fn roll_back(sqlite: &Sqlite) -> Result<(), StoreError> {
+        let mut transaction = sqlite.begin()?;
+        for key in (0..KEYS).rev() {
+            let record = Record { version: 0, checksum: 0, value: vec![key; 1500].into() };
+            transaction.set(TableId(1), &Bytes::from(vec![key]), Some(record))?;
+        }
+        Ok(())
+    }
+
     /// Commits, and copies the WAL: twice completely, and once only as far as a view allows.
     fn run(&mut self, sqlite: &Sqlite) -> Result<(), StoreError> {
         let mut view = None;
@@ -67,6 +77,7 @@ impl History {
                 // The writer then spills frames into the WAL, overwrites them and reads them again.
                 1 => lock(&database.writer).execute_batch("PRAGMA cache_size = 2").unwrap(),
                 2 | 4 => _ = database.empty_wal(&lock(&database.writer)),
+                3 => Self::roll_back(sqlite)?,
                 5 => view = Some(sqlite.view()?),
                 6 => assert!(!database.empty_wal(&lock(&database.writer))),
                 _ => drop(view.take()),
@@ -283,6 +294,30 @@ fn power_cut_at_any_write_is_no_damage() {
                 assert!(!History::reports_damage(&open(&folder), &states), "{seed} {at}");
             }
         }
+    }
+}
+
+/// The replica deletes its log up to the commit that it finds at its start.
+#[test]
+fn commit_that_is_found_after_a_kill_survives_a_power_cut() {
+    let mut random = Rng::with_seed(4);
+    let is_unsynced = |(disk, _): &(Disk, _)| disk.0[Kind::Wal as usize].len() > 1;
+    for (disk, states) in moments(4).into_iter().filter(is_unsynced) {
+        let (killed, is_open) = (disk.after_kill(), Rc::new(Cell::new(0)));
+        let mut found = State::new();
+        let moments = disk.record(killed.path(), Rc::clone(&is_open), |sqlite| {
+            let view = sqlite.view().unwrap();
+            let record =
+                |key| Some((Bytes::from(vec![key]), view.get(TableId(1), &[key]).unwrap()?));
+            found = (0..KEYS).filter_map(record).collect();
+            is_open.set(1);
+            // Records the disk as it is now.
+            super::before(Call::Write);
+        });
+        assert!(states.contains(&found));
+        let (disk, _) = moments.into_iter().find(|(_, is_open)| *is_open == 1).unwrap();
+        let folder = disk.after_power_cut(&mut random);
+        assert!(!History::reports_damage(&open(&folder), &[found]));
     }
 }
 

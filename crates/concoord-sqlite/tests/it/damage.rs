@@ -3,6 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 
+use concoord_store::backend::Backend;
 use concoord_store::{Store, StoreError};
 use fastrand::Rng;
 
@@ -150,7 +151,7 @@ fn outdated_page_gives_no_wrong_answer() {
     let folder = Folder::new();
     fill(&folder.store(), (0..1200).step_by(2), 50).unwrap();
     let old = fs::read(folder.path("store")).unwrap();
-    fill(&folder.store(), (0..1200).step_by(45), 50).unwrap();
+    fill(&folder.store(), (0..1200).step_by(45).chain(1200..1400), 50).unwrap();
     let records = read(&head(&folder.store())).remove("t").unwrap();
     let (new, mut outdated) = (fs::read(folder.path("store")).unwrap(), 0);
     for (number, page) in old.chunks(PAGE).enumerate() {
@@ -159,6 +160,11 @@ fn outdated_page_gives_no_wrong_answer() {
         fs::write(folder.path("store"), &mixed).unwrap();
         assert_eq!(reports_damage(Store::open(folder.backend()), &records), mixed != new);
         outdated += u32::from(mixed != new);
+        if number == 0 {
+            assert!(mixed != new, "the first page has the size of the file");
+            // The writer has cached this page before the checksums are loaded.
+            assert!(matches!(folder.backend().begin(), Err(StoreError::Damaged(_))));
+        }
     }
     assert!(outdated > 5, "{outdated}");
 }
