@@ -126,8 +126,7 @@ impl Consensus {
         self.node.mut_store().offers.offer(by).is_wanted.take()
     }
 
-    /// Whether this leader knows that a peer lacks the entry at that index, since it has rejected
-    /// all of the log.
+    /// Whether the log has the entry at that index, and this leader can send a peer only a snapshot.
     pub(crate) fn is_behind_log(&self, id: ReplicaId, index: u64) -> bool {
         let start = self.node.store().start();
         index > start && self.node.raft.prs().get(id.0).is_some_and(|peer| peer.next_idx <= start)

@@ -105,7 +105,9 @@ impl Crashes {
             return None;
         }
         // A replica that needs a snapshot may wait for this worker, and so never get the call.
-        let index = self.stuck.and_then(|number| facts.machine.steps().index_of(number));
+        // But one whose confirmations were lost only seems to be behind, and says that it has run it.
+        let stuck = self.stuck.filter(|_| self.ran_since.is_none());
+        let index = stuck.and_then(|number| facts.machine.steps().index_of(number));
         let lacks_call = |id| index.is_some_and(|index| facts.consensus.is_behind_log(id, index));
         let mut crashed = 0;
         for id in &voters {
@@ -128,8 +130,7 @@ impl Crashes {
     pub(super) fn ran_elsewhere(&mut self, call: StepId, facts: Facts<'_>) -> bool {
         let stuck = self.stuck.and_then(|number| facts.machine.steps().id_of(number));
         let now = facts.now();
-        let since = *self.ran_since.get_or_insert(now);
         // Replicas that have forgotten the call send the same, also if the log is about to skip it.
-        stuck == Some(call) && since + RAN_TIMEOUT <= now
+        stuck == Some(call) && *self.ran_since.get_or_insert(now) + RAN_TIMEOUT <= now
     }
 }

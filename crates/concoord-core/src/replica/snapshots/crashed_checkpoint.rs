@@ -28,7 +28,7 @@ use crate::replica::events::{Action, WorkerAction};
 pub(super) struct CrashedCheckpoint {
     pub(super) number: u64,
     pub(super) index: u64,
-    /// When it was reported, a leader was last missing, or a voter last said that it has completed it.
+    /// When the wait began. It restarts while there is no leader, and when a voter reports completion.
     since: Duration,
     /// The voters whose workers it crashes, too.
     failed_on: BTreeSet<ReplicaId>,
