@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import dataclasses
 import os
 import random
 import threading
@@ -15,6 +16,7 @@ from teller import Account, Overdrawn
 from test_stored_objects import WAKE, continued
 
 import concoord
+from concoord._host.copies import detached
 from concoord.exception import QuotaError
 from concoord.testing import Cluster, LocalObjects
 
@@ -304,3 +306,34 @@ def test_quota_refuses_the_creation_of_an_object_by_an_inner_call() -> None:
             for number in range(1000):
                 account.run_atomic([["call", str(number), "run", [["note", "x" * 5000]]]])
         account.transfer("0", 0)
+
+
+@dataclasses.dataclass(slots=True)
+class ShortError(Exception):
+    missing: list
+    note: str | None = None
+
+
+class GoneError(OSError):
+    def __init__(self, what):
+        super().__init__(what)
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda part: ShortError(missing=part),
+        PermissionError,
+        GoneError,
+        lambda part: FileNotFoundError(2, "no file", part),
+        lambda part: ValueError(part, (each for each in part)),
+    ],
+)
+def test_exception_of_an_inner_call_is_an_equal_copy(create) -> None:
+    part = ["a"]
+    error = create(part)
+    copied, text = detached(error), str(error)
+    part.append("later")
+    assert type(copied) is type(error)
+    assert "later" not in repr(copied)
+    assert str(copied).replace("'", "") == text.replace("'", "")

@@ -340,6 +340,7 @@ def _is_waiting(error: BaseException) -> bool:
 
 def _check_stack() -> None:
     """Leave room to load and pickle objects. Only a worker that has evicted one would need it."""
+    # A shallow stack needs no slow test, even if each frame counts several times.
     try:
         sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - documented
     except ValueError:

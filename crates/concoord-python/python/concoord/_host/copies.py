@@ -40,13 +40,21 @@ def _copy_exception(error: BaseException) -> BaseException:
     cls: Any = type(error)
     if errors.is_validation_error(error):
         return errors.create((), copy(errors.described(error))) or error
-    if IMMUTABLE.issuperset(map(type, (*error.args, *vars(error).values()))):
-        return error
-    args, attributes = copy((error.args, vars(error)))
+    args = tuple(map(_copy_part, error.args))
     copied: BaseException = cls.__new__(cls, *args)
-    vars(copied).update(attributes)
-    # Built-in classes keep some attributes in slots.
+    copied.args = args
+    vars(copied).update({name: _copy_part(part) for name, part in vars(error).items()})
     for name, slot in slots_of(cls).items():
-        if not name.startswith("__") and hasattr(error, name):
-            slot.__set__(copied, copy(getattr(error, name)))
+        part = None if name.startswith("__") else getattr(error, name, None)
+        # An unset slot of a built-in class reads as `None`, but its message differs once it is set.
+        if part is not None or (hasattr(error, name) and not hasattr(copied, name)):
+            slot.__set__(copied, _copy_part(part))
     return copied
+
+
+def _copy_part(part: Any) -> Any:
+    """Return a copy of a part of an exception, or its text if it can't be pickled."""
+    try:
+        return copy(part)
+    except Exception:
+        return repr(part)
