@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import signal
 
 import concoord
 from concoord.threadingobject.dlock import DLock
@@ -58,6 +59,9 @@ class Account:
 
     def fill(self, size):
         self.value = [os.urandom(64) * (size // 64)]
+
+    def ignore_signal(self, number):
+        signal.signal(number, lambda *_: None)
 
     def tie(self, size):
         self.value = [self, b"x" * size]

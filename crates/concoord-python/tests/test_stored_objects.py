@@ -6,6 +6,7 @@ import contextlib
 import os
 import random
 import re
+import signal
 import socket
 import sys
 import time
@@ -35,6 +36,14 @@ def look(worker: WorkerProcess, name: object, method: str = "look", of: str = AC
 
 def objects_in(changes) -> set[str]:
     return {key[1:].decode() for it in changes.values() for key in it if key[:1] == b"o"}
+
+
+def forget_growth(worker: WorkerProcess) -> None:
+    """A worker that has grown asks for a checkpoint, but it notices that only so often."""
+    time.sleep(0.05)
+    worker.apply((WAKE,))
+    look(worker, 0)
+    worker.is_checkpoint_due = False
 
 
 def continued(worker: WorkerProcess, *classes: str, **options) -> WorkerProcess:
@@ -360,18 +369,34 @@ def test_large_object_with_a_set_is_loaded_only_by_checkpoints_that_save_it(capf
         for name in ("large", 0, "", "large"):
             look(worker, name)
         assert b"olarge" not in worker.store.read
-        # The worker has grown, which it notices only so often.
-        time.sleep(0.05)
-        worker.apply(call("large", "tag", 2))
-        look(worker, 0)
-        worker.is_checkpoint_due = False
-        worker.apply(*(call(name, "tag", 1) for name in range(1100)))
+        forget_growth(worker)
+        worker.apply(call("large", "tag", 2), *(call(name, "tag", 1) for name in range(1100)))
         look(worker, 0)
         assert not worker.is_checkpoint_due, "it takes long to save, so more must change first"
         assert "large" in objects_in(worker.checkpoint())
         worker.apply(call(0, "tag", 2))
         assert objects_in(worker.checkpoint()) == {"0"}
     assert capfd.readouterr().err.count("'large' of stored.Account has more than 2 MiB") == 1
+
+
+def test_few_large_objects_with_sets_make_a_checkpoint_due() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(*(call(it, how, 2 << 20) for it in range(5) for how in ("fill", "tag")))
+        worker.checkpoint()
+        forget_growth(worker)
+        for name in range(5):
+            assert not worker.is_checkpoint_due
+            worker.apply(call(name, "swap"))
+            look(worker, name)
+        assert worker.is_checkpoint_due
+
+
+def test_signal_with_a_handler_does_not_end_an_idle_worker() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call(1, "ignore_signal", int(signal.SIGUSR1)))
+        for _ in range(20):
+            worker.process.send_signal(signal.SIGUSR1)
+            assert look(worker, 1)[0] == []
 
 
 def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None:

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use bytes::BytesMut;
 use rustix::cmsg_space;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
 use super::saving::Snapshot;
@@ -29,7 +29,7 @@ pub(super) fn receive(
     // Even for the socket alone: a blocked read also wakes whenever the replica reads an answer.
     let mut ready = vec![PollFd::new(socket, PollFlags::IN)];
     ready.extend(snapshots.iter().map(|snapshot| PollFd::new(&snapshot.pipe, PollFlags::IN)));
-    poll(&mut ready, None)?;
+    retry_on_intr(|| poll(&mut ready, None))?;
     let ready: Vec<bool> = ready.iter().map(|each| !each.revents().is_empty()).collect();
     let (socket_ready, snapshots_ready) = ready.split_first().expect("the socket is the first");
     for (snapshot, _) in snapshots.iter_mut().zip(snapshots_ready).filter(|(_, ready)| **ready) {

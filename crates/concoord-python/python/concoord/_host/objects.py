@@ -51,8 +51,11 @@ CHANGED_MIN = 16
 """More than these do so as well, if they take more memory than the cache."""
 
 CHANGED_FACTOR_MAX = 10
-"""Each MiB of changed large objects costs about as much to write as `CHANGED_MAX` small ones. So it
-raises their limit by as many, up to this factor."""
+"""The limit is `CHANGED_MAX` for each MiB of changed resident objects, up to this many MiB. They
+take as long to write, and should not be written more often than the small ones need."""
+
+RELOADED_MAX = 4
+"""More changed resident objects with sets make a checkpoint due, since each prolongs it."""
 
 PAGE_KEYS = 1000
 
@@ -74,10 +77,12 @@ class Objects:
         self._classes = classes
         self._records = records
         self.changed: dict[Key, Loaded] = {}
-        self._changed_size = self._changed_large_size = 0
+        self._changed_size = self._changed_resident_size = 0
+        self._reloaded = 0
+        """How many changed resident objects the next checkpoint must load again."""
         self._is_checkpoint_due = False
-        self._large: dict[Key, Loaded] = {}
-        """The objects that are never evicted."""
+        self._resident: dict[Key, Loaded] = {}
+        """The objects that are never evicted: the large ones, and those of that size with sets."""
         self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
         self._cache_size = 0
         self._limit, self._limit_is_count = records.cache_limit
@@ -101,7 +106,7 @@ class Objects:
         self._fetched = {}
         missing: dict[str, list[Key]] = {}
         for key in keys:
-            if key not in self.changed and key not in self._cache and key not in self._large:
+            if key not in self.changed and key not in self._cache and key not in self._resident:
                 missing.setdefault(key[0], []).append(key)
         for class_name, of_class in missing.items():
             found = self._records.get(class_name, [OBJECT + key[1].encode() for key in of_class])
@@ -109,7 +114,7 @@ class Objects:
 
     def find(self, key: Key) -> Loaded | None:
         """Return an object without changing it. A removed one may have the instance `None`."""
-        loaded = self.changed.get(key) or self._large.get(key)
+        loaded = self.changed.get(key) or self._resident.get(key)
         if loaded is not None:
             return loaded
         if key in self._cache:
@@ -135,10 +140,13 @@ class Objects:
         if self._cache.pop(key, None) is not None:
             self._cache_size -= self._size_in_cache(loaded)
             self._changed_size += self._size_in_cache(loaded)
-        elif key in self._large:
-            self._changed_large_size += loaded.size
+        elif key in self._resident:
+            self._changed_resident_size += loaded.size
+            if not loaded.is_large:
+                self._reloaded += 1
+                self._is_checkpoint_due |= self._reloaded > RELOADED_MAX
         count = len(self.changed)
-        factor = min(self._changed_large_size // LARGE_BYTES, CHANGED_FACTOR_MAX)
+        factor = min(self._changed_resident_size // LARGE_BYTES, CHANGED_FACTOR_MAX)
         are_many = count % CHANGED_MAX == 0 and count >= factor * CHANGED_MAX
         if are_many or (count > CHANGED_MIN and self._changed_size > self._limit):
             self._is_checkpoint_due, self._changed_size = True, 0
@@ -194,11 +202,12 @@ class Objects:
 
         Return the id of the process that does so, or 0 if they are written. `saved` must follow.
         """
-        self._fetched, self._changed_size, self._changed_large_size, failures = {}, 0, 0, []
+        self._fetched, failures = {}, []
+        self._changed_size = self._changed_resident_size = self._reloaded = 0
         changed, self.changed = self.changed, {}
         with _waits.separate():
             for count, (key, loaded) in enumerate(changed.items(), 1):
-                self.report_progress(count)
+                self.report_progress(count, is_slow=key in self._resident)
                 try:
                     self._save(key, loaded)
                 except UnsavedError as error:
@@ -228,9 +237,9 @@ class Objects:
         self._records.hand_over(number)
         return process
 
-    def report_progress(self, count: int) -> None:
+    def report_progress(self, count: int, *, is_slow: bool = False) -> None:
         """Keep the replica from ending a worker that converts many objects. Any read does so."""
-        if count % (10 * CHANGED_MAX) == 0:
+        if is_slow or count % (10 * CHANGED_MAX) == 0:
             self._records.keys("", b"", b"", 1)
 
     def saved(self, *, is_complete: bool, are_still_large: bool) -> None:
@@ -246,7 +255,7 @@ class Objects:
     def _save(self, key: Key, loaded: Loaded) -> None:
         class_name, name = key[0], key[1].encode()
         if loaded.instance is None:
-            self._large.pop(key, None)
+            self._resident.pop(key, None)
             self._dropped(loaded.size)
             if loaded.size:
                 self._records.set(class_name, OBJECT + name, 0, None)
@@ -261,7 +270,7 @@ class Objects:
                 _warn_of_pause(key)
             record = pickled + LARGE if copy.is_large else pickled
             self._records.set(class_name, OBJECT + name, loaded.version, record)
-            self._large.pop(key, None)
+            self._resident.pop(key, None)
             self._keep(key, loaded := copy)
             self._dropped(copy.size)
         keys = loaded.keys(name)
@@ -309,7 +318,7 @@ class Objects:
     def _keep(self, key: Key, loaded: Loaded) -> None:
         """Keep an unchanged object. Drop those that were not used for the longest time."""
         if loaded.is_large or loaded.size > LARGE_BYTES:
-            self._large[key] = loaded
+            self._resident[key] = loaded
             return
         while self._cache and self._cache_size + self._size_in_cache(loaded) > self._limit:
             _, evicted = self._cache.popitem(last=False)
@@ -326,7 +335,7 @@ class Objects:
         self._dropped_size += size
         # A collection visits all objects in memory. So wait until as many were dropped.
         if self._dropped_size > max(self._limit, GARBAGE_BYTES_MIN):
-            self._dropped_size = -BYTES_FACTOR * sum(it.size for it in self._large.values())
+            self._dropped_size = -BYTES_FACTOR * sum(it.size for it in self._resident.values())
             with Apart(), _waits.separate():
                 gc.collect()
 
