@@ -32,6 +32,7 @@ mod stored_objects;
 #[cfg(test)]
 mod tests;
 mod tracked;
+mod transactions;
 mod upgrade_steps;
 mod version1;
 mod waits;
@@ -379,6 +380,11 @@ impl Machine {
                 .interface_for_client(&call.object.class)
                 .is_some_and(|it| it.is_read_only(&call.method)),
         }
+    }
+
+    /// Whether the cluster version has this operation.
+    pub(crate) fn has_operation(&self, operation: Operation) -> bool {
+        !version1::lacks(&self.state, operation)
     }
 
     /// Returns the kind of access that a call needs.

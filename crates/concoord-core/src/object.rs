@@ -179,6 +179,30 @@ impl From<Output> for Reply {
     }
 }
 
+/// How the calls of a transaction are undone if one of them fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Undo {
+    /// They can't be. The class is refused in transactions.
+    Impossible,
+    /// The replica takes a [snapshot](Restore::snapshot) before the first call, and restores it.
+    /// That suits a small object that does not implement [`Object::save`] by its changes.
+    BySnapshot,
+    /// The object does it, in [`Object::transaction`]. The cost can then follow what the calls touch.
+    ByItself,
+}
+
+/// The beginning or the end of a transaction. Only its calls run on the object between the two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionPhase {
+    /// The object must record from now on how to undo its calls.
+    Begin,
+    /// The calls stay. The object can delete its record.
+    Commit,
+    /// The object must return to its state at the beginning. The replica drops the effects that the
+    /// calls have passed to their [`Context`].
+    RollBack,
+}
+
 /// An object of which each replica has a copy.
 ///
 /// All replicas execute the same steps in the order of the log. The result and the effects of a
@@ -260,6 +284,14 @@ pub trait Object: Restore + Send {
     fn sends_changes(&self) -> bool {
         false
     }
+
+    /// Returns how the calls of a transaction are undone. All objects of a class must agree.
+    fn undo(&self) -> Undo {
+        Undo::Impossible
+    }
+
+    /// Begins or ends a transaction, if the class returns [`Undo::ByItself`].
+    fn transaction(&mut self, _phase: TransactionPhase) {}
 
     /// Returns whether the fencing token is valid: something is still held with it.
     fn guards(&self, _token: u64) -> bool {

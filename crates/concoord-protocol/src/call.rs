@@ -219,6 +219,8 @@ pub enum Access {
     Code,
     /// The call changes the quotas.
     Quotas,
+    /// The call is a transaction. Each of its [calls](crate::transaction::calls) needs its access.
+    Inner,
 }
 
 /// How a call ended.

@@ -18,6 +18,7 @@ pub mod operation;
 pub mod package_rule;
 pub mod quota;
 pub mod search;
+pub mod transaction;
 pub mod value;
 pub mod version;
 pub mod view;

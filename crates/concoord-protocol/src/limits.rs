@@ -47,6 +47,10 @@ pub const ARGUMENT_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes of the encoded result of one call. A call with a larger result raises an error.
 pub const RESULT_BYTES_MAX: usize = 4 << 20;
 
+/// Maximum number of calls in one transaction. All other calls wait while it runs. The limits for
+/// arguments and results apply to its calls together.
+pub const TRANSACTION_CALLS_MAX: usize = 1000;
+
 /// Maximum number of parked calls whose replies one further call may acknowledge.
 pub const RECEIVED_MAX: usize = 1024;
 

@@ -46,10 +46,13 @@ pub enum Operation {
     /// Returns the JSON schemas of the hosted methods as a text, or None without hosted classes. The
     /// worker derives them from the annotations. A cluster of version 1 has none, or refuses this.
     GetSchemas,
+    /// Runs [several calls](crate::transaction), all or none. A cluster of version 1 has no such
+    /// operation.
+    Transaction,
 }
 
 impl Operation {
-    const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -64,6 +67,7 @@ impl Operation {
         Self::Upgrade,
         Self::SetQuotas,
         Self::GetSchemas,
+        Self::Transaction,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -93,6 +97,7 @@ impl Operation {
             Self::Upgrade => "__concoordupgrade__",
             Self::SetQuotas => "__concoordquotas__",
             Self::GetSchemas => "__concoordschemas__",
+            Self::Transaction => "__concoordtransaction__",
         }
     }
 
@@ -107,6 +112,7 @@ impl Operation {
                 | Self::Revoke
                 | Self::Upgrade
                 | Self::SetQuotas
+                | Self::Transaction
         )
     }
 
@@ -135,6 +141,7 @@ impl Operation {
             Self::Revoke => Access::Revoke,
             Self::GetCode | Self::Upgrade => Access::Code,
             Self::SetQuotas => Access::Quotas,
+            Self::Transaction => Access::Inner,
         }
     }
 }

@@ -12,6 +12,7 @@ use concoord::{
 };
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
+use concoord_protocol::transaction::{Flaw, argument, check_call, failed_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
@@ -21,6 +22,7 @@ use crate::gather::Gather;
 use crate::interface::{self, InterfaceTuple};
 use crate::native_method;
 use crate::sent_calls::SentCalls;
+use crate::transaction;
 use crate::value::{Decoder, Receiver, encode_arguments, to_python};
 use crate::worker::check_client_is_allowed;
 
@@ -94,6 +96,7 @@ impl Client {
         gather: &Gather,
         calls: Vec<(u64, CallTuple<'_>)>,
     ) -> PyResult<()> {
+        transaction::check_outside(py)?;
         let prepare = |(number, (method, args, kwargs)): &(u64, CallTuple<'_>)| {
             Ok((*number, self.prepare(None, method, args, kwargs.as_ref())?))
         };
@@ -105,6 +108,7 @@ impl Client {
     /// Sends calls with one write, for a thread that waits for their results.
     #[pyo3(signature = (calls, /))]
     fn send(&self, py: Python<'_>, calls: Vec<CallTuple<'_>>) -> PyResult<SentCalls> {
+        transaction::check_outside(py)?;
         let prepare = |(method, args, kwargs): &CallTuple<'_>| {
             self.prepare(None, method, args, kwargs.as_ref())
         };
@@ -117,6 +121,49 @@ impl Client {
     fn object(&self, py: Python<'_>, proxy: Py<PyType>, name: String) -> PyResult<Self> {
         let object = ObjectName { class: class_of(py, Some(&proxy))?, name };
         Ok(Self { object, proxy: Some(proxy), guard: None, creation: None, ..self.copy(py) })
+    }
+
+    /// Returns a client of this session that names no object.
+    fn without_object(&self, py: Python<'_>) -> Self {
+        let object = ObjectName::default();
+        Self { object, proxy: None, guard: None, creation: None, ..self.copy(py) }
+    }
+
+    /// Returns whether both clients have the same session.
+    #[pyo3(signature = (other, /))]
+    fn shares_session(&self, other: &Self) -> bool {
+        Arc::ptr_eq(self.shared(), other.shared())
+    }
+
+    /// Whether the class is hosted; `None` if only the replicas know that.
+    #[getter]
+    fn is_hosted(&self, py: Python<'_>) -> PyResult<Option<bool>> {
+        if self.declaration().is_some() {
+            return Ok(Some(false));
+        }
+        let Some(proxy) = &self.proxy else { return Ok(None) };
+        // The classes of `connect` may be written in Rust.
+        let is_described = proxy.bind(py).module()? == "concoord._client.proxy";
+        Ok((!is_described).then_some(true))
+    }
+
+    /// Encodes a call for a transaction that has `count` others, on objects of that kind.
+    #[pyo3(signature = (count, are_hosted, method, args, kwargs, /))]
+    fn inner_call<'py>(
+        &self,
+        count: usize,
+        are_hosted: Option<bool>,
+        method: &Bound<'py, PyString>,
+        args: &Bound<'py, PyTuple>,
+        kwargs: Option<&Bound<'py, PyDict>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (py, name) = (method.py(), method.to_str()?);
+        let is_mixed = are_hosted.zip(self.is_hosted(py)?).is_some_and(|(all, this)| all != this);
+        check_call(count, &self.object.class, name)
+            .and(if is_mixed { Err(Flaw::Mixed) } else { Ok(()) })
+            .map_err(|flaw| transaction::to_exception(py, &flaw))?;
+        let arguments = self.arguments(method, args, kwargs)?;
+        to_python(py, &argument(&self.object, name, &arguments, self.guard.as_ref()))
     }
 
     /// Returns a client whose calls run only while the object of `holder` is held under that token.
@@ -367,6 +414,9 @@ impl Client {
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, this) = (slf.py(), slf.get());
+        if let Some(block) = transaction::open_block(py)? {
+            return block.call_method1("join", (slf, method, args, kwargs));
+        }
         if this.is_green {
             let green = py.import("concoord._client.green")?;
             return green.call_method1("call", (slf, method, args, kwargs));
@@ -518,7 +568,16 @@ fn interruptible<T: Send>(
 
 pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
     let name = match error {
-        Error::Raised(exception) => return Decoder::Lenient.raise(py, exception),
+        Error::Raised(exception) => {
+            let Some((position, inner)) = failed_call(exception) else {
+                return Decoder::Lenient.raise(py, exception);
+            };
+            // The inner exception must get its traceback, as if it had come alone.
+            let inner = Decoder::Lenient.raise(py, inner).into_value(py);
+            let module = py.import("concoord.exception");
+            let failure = module.and_then(|it| it.call_method1("FailedCall", (position, inner)));
+            return failure.map_or_else(|error| error, PyErr::from_value);
+        }
         Error::Encode(error) => return PyValueError::new_err(error.to_string()),
         Error::Bootstrap(_) => "BootstrapError",
         Error::Unreachable { .. } => "UnreachableError",

@@ -18,6 +18,7 @@ mod loop_calls;
 mod native_method;
 mod object;
 mod sent_calls;
+mod transaction;
 mod value;
 mod worker;
 

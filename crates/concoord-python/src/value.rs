@@ -159,7 +159,7 @@ pub(crate) fn arguments_to_python<'py>(
 }
 
 /// Creates an exception of a class in `concoord.exception`.
-fn own_error(py: Python<'_>, class: &str, words: String) -> PyErr {
+pub(crate) fn own_error(py: Python<'_>, class: &str, words: String) -> PyErr {
     let error = py.import("concoord.exception").and_then(|it| it.call_method1(class, (words,)));
     error.map_or_else(|error| error, PyErr::from_value)
 }

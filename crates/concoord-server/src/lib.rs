@@ -85,7 +85,8 @@ pub mod storage;
 pub use concoord as client;
 pub use concoord_core::error::RestoreError;
 pub use concoord_core::object::{
-    BoundCall, Context, ItemChange, Items, Object, Output, Reply, Restore, Step,
+    BoundCall, Context, ItemChange, Items, Object, Output, Reply, Restore, Step, TransactionPhase,
+    Undo,
 };
 pub use concoord_protocol::call::{CallId, Caller, SessionId};
 pub use concoord_protocol::interface::{INIT, Interface, Method};

@@ -116,6 +116,7 @@ mod scripted_replica;
 mod session;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+mod transaction;
 // The program `concoord` uses it, too.
 #[doc(hidden)]
 pub mod transport;
@@ -143,6 +144,7 @@ pub use resource::{
 pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };
+pub use transaction::{Transaction, TransactionError};
 
 #[doc(hidden)] // Only for the program `concoord`.
 pub use crate::names::resolve;

@@ -5,6 +5,7 @@ use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_protocol::message::Status;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{SizeLimit, ValueError, ValueWriter};
 
 use crate::session::Reply;
@@ -50,8 +51,20 @@ pub fn value(reply: Reply) -> Result<Value, Error> {
             Ok(_) => Error::Decode(ValueError::Malformed("what was raised is no exception".into())),
             Err(error) => Error::Decode(error),
         }),
+        Outcome::Refused(refusal) if lacks_transactions(&refusal) => Err(Error::Refused(
+            "a transaction needs ConCoord 2.1 or later on all replicas, and cluster version 2: see \
+             `concoord status`"
+                .into(),
+        )),
         Outcome::Refused(refusal) => Err(Error::Refusal(refusal)),
     }
+}
+
+/// Whether the cluster has taken a transaction for the call of a method, as version 1 does.
+pub(crate) fn lacks_transactions(refusal: &Refusal) -> bool {
+    let name = Operation::Transaction.method();
+    matches!(refusal, Refusal::NoSuchMethod { method, .. } if method == name)
+        || matches!(refusal, Refusal::Denied(text) if text.contains(&format!(".{name}`")))
 }
 
 /// The reply of a call that acquired or took something. If its result can't be delivered to the

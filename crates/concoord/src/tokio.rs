@@ -61,7 +61,7 @@ const OUTCOME_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Client {
     commands_tx: mpsc::UnboundedSender<Command>,
     tickets: Arc<AtomicU64>,
-    options: Options,
+    pub(crate) options: Options,
     ledger_handle: LedgerHandle,
 }
 

@@ -10,7 +10,7 @@ use super::interface_of;
 use super::stored_value::StoredValue;
 use super::tracker::INVALID_ITEMS;
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Context, ItemChange, Items, Object, Output, Reply};
+use crate::object::{BoundCall, Context, ItemChange, Items, Object, Output, Reply, Undo};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.atomicreference.AtomicReference";
@@ -43,6 +43,10 @@ impl Object for AtomicReference {
 
     fn sends_changes(&self) -> bool {
         true
+    }
+
+    fn undo(&self) -> Undo {
+        Undo::BySnapshot
     }
 
     fn call(

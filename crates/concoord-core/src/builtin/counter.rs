@@ -9,7 +9,7 @@ use num_bigint::BigInt;
 use super::interface_of;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, Object, Output, Reply, Restore};
+use crate::object::{Context, Object, Output, Reply, Restore, Undo};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.counter.Counter";
@@ -68,6 +68,10 @@ impl Object for Counter {
 
     fn sends_changes(&self) -> bool {
         true
+    }
+
+    fn undo(&self) -> Undo {
+        Undo::BySnapshot
     }
 
     fn call(

@@ -12,11 +12,11 @@ use super::interface_of;
 use super::page;
 use super::repr;
 use super::stored_value::{Key, StoredValue, key_error};
-use super::table::{Table, TableItem};
+use super::table::{Before, Table, TableItem};
 use super::tracker;
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Seconds};
-use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
+use crate::object::{Context, ItemChange, Items, Object, Output, Reply, TransactionPhase, Undo};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.map.Map";
@@ -29,6 +29,9 @@ pub const CLASS: &str = "concoord.object.map.Map";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Map {
     entries: Table<Item>,
+    /// During a transaction: the state before each change.
+    #[serde(skip)]
+    undo_log: Option<Vec<Before<Item>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,13 @@ struct Lifetime {
 }
 
 impl Map {
+    /// Lets a transaction undo the next change of a key, or of all keys.
+    fn log(&mut self, key: Option<&Key>) {
+        if let Some(log) = &mut self.undo_log {
+            log.push(self.entries.before(key));
+        }
+    }
+
     fn put(
         &mut self,
         (key, value): (Key, StoredValue),
@@ -73,6 +83,7 @@ impl Map {
         context: &mut Context<'_>,
     ) -> Option<StoredValue> {
         context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
+        self.log(Some(&key));
         let id = key.clone();
         let item = Item { value, has_timer: lifetime.ms.is_some() };
         let before = self.entries.put(key, item, lifetime.owner, context);
@@ -90,6 +101,7 @@ impl Map {
 
     /// Sets the value of an existing key. Its lifetime does not change.
     fn replace(&mut self, key: &Key, value: StoredValue, context: &mut Context<'_>) -> bool {
+        self.log(Some(key));
         self.entries.change(key, |item| {
             context.notify(Output::tuple(["put".into(), key.original.output(), value.output()]));
             item.value = value;
@@ -98,12 +110,14 @@ impl Map {
 
     fn remove(&mut self, key: &Key, context: &mut Context<'_>) -> Option<StoredValue> {
         let number = self.entries.number(key)?;
+        self.log(Some(key));
         let item = self.entries.remove(key, context)?;
         removed(number, &key.original, &item, context);
         Some(item.value)
     }
 
     fn clear(&mut self, context: &mut Context<'_>) {
+        self.log(None);
         for (number, key, item) in self.entries.numbered() {
             removed(number, key, item, context);
         }
@@ -222,6 +236,20 @@ impl Object for Map {
 
     fn sends_changes(&self) -> bool {
         true
+    }
+
+    fn undo(&self) -> Undo {
+        Undo::ByItself
+    }
+
+    fn transaction(&mut self, phase: TransactionPhase) {
+        let log = std::mem::replace(
+            &mut self.undo_log,
+            (phase == TransactionPhase::Begin).then(Vec::new),
+        );
+        if phase == TransactionPhase::RollBack {
+            log.into_iter().flatten().rev().for_each(|before| self.entries.undo(before));
+        }
     }
 
     fn call(

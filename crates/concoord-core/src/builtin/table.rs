@@ -95,6 +95,16 @@ struct Entry<T> {
     item: T,
 }
 
+/// What is needed to undo a change of a [`Table`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Before<T: TableItem>(Saved<T>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Saved<T: TableItem> {
+    Entry { id: StoredValue, entry: Option<Entry<T>>, inserted: u64 },
+    All(Box<Table<T>>),
+}
+
 impl<T: TableItem> Entry<T> {
     /// Returns the key as the caller passed it.
     fn key<'a>(&'a self, id: &'a StoredValue) -> &'a StoredValue {
@@ -218,12 +228,8 @@ impl<T: TableItem> Table<T> {
         let Some(entry) = self.entries.get_mut(&key.id) else {
             self.inserted += 1;
             let number = self.inserted;
-            self.respelled.extend(key.original.normal_id().map(|normal| (normal, number)));
             let original = (key.original != key.id).then_some(key.original);
-            self.order.insert(number, key.id.clone());
-            let entry = Entry { number, original, owner, item };
-            entry.parts(&key.id).for_each(|(part, value)| self.tracker.add(part, value));
-            self.entries.insert(key.id, entry);
+            self.insert(key.id, Entry { number, original, owner, item });
             self.add_owner(number, owner, context);
             return None;
         };
@@ -281,6 +287,43 @@ impl<T: TableItem> Table<T> {
             lost.extend(taken.map(|(key, entry)| (owned.1, key, entry.item)));
         }
         lost
+    }
+
+    /// Returns what is needed to undo the next change of a key. `None` means all keys.
+    pub(crate) fn before(&self, key: Option<&Key>) -> Before<T>
+    where
+        T: Clone,
+    {
+        let Some(Key { id, .. }) = key else { return Before(Saved::All(Box::new(self.clone()))) };
+        let entry = self.entries.get(id).cloned();
+        Before(Saved::Entry { id: id.clone(), entry, inserted: self.inserted })
+    }
+
+    /// Undoes the last change, without effects on sessions.
+    pub(crate) fn undo(&mut self, Before(saved): Before<T>) {
+        let (id, entry) = match saved {
+            Saved::All(table) => return *self = *table,
+            Saved::Entry { id, entry, inserted } => {
+                self.inserted = inserted;
+                (id, entry)
+            }
+        };
+        if let Some(number) = self.entries.get(&id).map(|changed| changed.number)
+            && let Some((_, Entry { owner: Some(owner), .. })) = self.take(number)
+        {
+            self.owned.remove(&(owner, number));
+        }
+        if let Some(entry) = entry {
+            self.owned.extend(entry.owner.map(|owner| (owner, entry.number)));
+            self.insert(id, entry);
+        }
+    }
+
+    fn insert(&mut self, id: StoredValue, entry: Entry<T>) {
+        self.respelled.extend(entry.key(&id).normal_id().map(|normal| (normal, entry.number)));
+        self.order.insert(entry.number, id.clone());
+        entry.parts(&id).for_each(|(part, value)| self.tracker.add(part, value));
+        self.entries.insert(id, entry);
     }
 
     /// Reports the changed entries, and returns the rest of the state.

@@ -263,7 +263,7 @@ fn snapshot_id(request: &ToWorker) -> Option<SnapshotId> {
 }
 
 fn size(call: &HostedCall) -> usize {
-    call.step.call().map_or(0, |call| call.arguments.len()) + CALL_BYTES
+    call.step.argument_bytes() + CALL_BYTES
 }
 
 fn has_call(request: &ToWorker, number: u64) -> bool {

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{Call, IdempotencyKey, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{EncodedOrigin, HostedStep, MethodCall, Query};
@@ -17,7 +17,7 @@ use super::catalog::{Catalog, FoundClass};
 use super::hosted_steps::HostedSteps;
 use super::objects::Objects;
 use super::state::State;
-use super::{guards, queries, quota_rules, upgrade_steps, version1, watch_calls};
+use super::{guards, queries, quota_rules, transactions, upgrade_steps, version1, watch_calls};
 
 /// What a call asks for.
 #[derive(Clone, Copy)]
@@ -45,6 +45,9 @@ pub(super) fn run(
     call: Call,
 ) {
     let catalog = Arc::clone(&at.state.catalog);
+    if operation_of(at.state, &call) == Some(Operation::Transaction) {
+        return run_transaction(at, objects, steps, &catalog, &call);
+    }
     let target = match admit(at.state, &catalog, objects, &call) {
         Ok(target) => target,
         Err(refusal) => return at.finish(call.id(), refusal),
@@ -102,6 +105,31 @@ pub(super) fn run(
     }
 }
 
+fn run_transaction(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    catalog: &Catalog,
+    call: &Call,
+) {
+    let plan = with_key(at.state, catalog, call, call.idempotency_key, |state| {
+        transactions::plan(objects, call, |inner| {
+            match check(state, objects, inner, target(state, catalog, objects, inner))? {
+                // During the pause of an upgrade, the worker checks the method.
+                Target::Method(class) if !(class.is_hosted() && state.is_paused()) => {
+                    check_method(class, &inner.method).map(|()| class).map_err(Outcome::Refused)
+                }
+                Target::Method(class) | Target::Operation(_, Some(class)) => Ok(class),
+                Target::Operation(other, None) => unreachable!("{other:?} is in no transaction"),
+            }
+        })
+    });
+    match plan {
+        Ok(plan) => transactions::run(at, objects, steps, (call.id(), plan), hosted_step),
+        Err(refusal) => at.finish(call.id(), refusal),
+    }
+}
+
 /// Runs a call that only reads. Returns `None` if the worker must run it.
 pub(super) fn read(
     state: &State,
@@ -138,16 +166,34 @@ fn admit<'a>(
     let target = target(state, catalog, objects, call);
     let is_read_only = || target.as_ref().is_ok_and(|target| target.is_read_only(&call.method));
     let key = call.idempotency_key.filter(|_| !is_read_only());
-    let check = |state: &State| {
-        guards::check(state, objects, call)?;
-        let target = target.map_err(Outcome::Refused)?;
-        match target {
-            Target::Method(class) | Target::Operation(Operation::Create, Some(class)) => {
-                quota_rules::check(state, objects, class, call).map_or(Ok(target), Err)
-            }
-            Target::Operation(..) => Ok(target),
+    with_key(state, catalog, call, key, |state| check(state, objects, call, target))
+}
+
+/// Checks the guard and the quotas of a call.
+fn check<'a>(
+    state: &State,
+    objects: &Objects,
+    call: &Call,
+    target: Result<Target<'a>, Refusal>,
+) -> Result<Target<'a>, Outcome> {
+    guards::check(state, objects, call)?;
+    let target = target.map_err(Outcome::Refused)?;
+    match target {
+        Target::Method(class) | Target::Operation(Operation::Create, Some(class)) => {
+            quota_rules::check(state, objects, class, call).map_or(Ok(target), Err)
         }
-    };
+        Target::Operation(..) => Ok(target),
+    }
+}
+
+/// Records the key of a call, if the key is new and `check` allows the call.
+fn with_key<T>(
+    state: &mut State,
+    catalog: &Catalog,
+    call: &Call,
+    key: Option<IdempotencyKey>,
+    check: impl FnOnce(&State) -> Result<T, Outcome>,
+) -> Result<T, Outcome> {
     let Some(key) = key else { return check(state) };
     // Look for the key before the guard and the quotas are checked: the first call may have run
     // while they allowed it.
@@ -155,9 +201,9 @@ fn admit<'a>(
     // A retry may pass a gateway that does not mark it.
     let call = &unmarked(state, call);
     state.idempotency_keys.check(&client, key, call, catalog).map_err(Outcome::Refused)?;
-    let target = check(state)?;
+    let allowed = check(state)?;
     state.idempotency_keys.record(&client, key, call, catalog, state.clock_ms);
-    Ok(target)
+    Ok(allowed)
 }
 
 /// Returns a call without its [mark for JSON](concoord_protocol::json_mark), which concerns only the
@@ -226,13 +272,19 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
         return at.refuse(id, refusal);
     }
     at.state.sessions.start(id.session, id.sequence);
-    let call = method_call(at.state, class.name(), call);
-    let step = match quota_rules::refusal(at.state) {
-        Some(refusal) => HostedStep::WithoutCreation(call, Box::new(refusal)),
-        None if is_create => HostedStep::Create(call),
-        None => HostedStep::Call(call),
-    };
-    steps.send(at, step);
+    steps.send(at, hosted_step(at.state, class, call));
+}
+
+/// Returns the step that calls, creates or deletes a hosted object.
+fn hosted_step(state: &State, class: FoundClass<'_>, call: Call) -> HostedStep {
+    let operation = Operation::of(&call.method);
+    let call = method_call(state, class.name(), call);
+    match (operation, quota_rules::refusal(state)) {
+        (Some(Operation::Remove), _) => HostedStep::Delete(call),
+        (_, Some(refusal)) => HostedStep::WithoutCreation(call, Box::new(refusal)),
+        (Some(Operation::Create), None) => HostedStep::Create(call),
+        (_, None) => HostedStep::Call(call),
+    }
 }
 
 /// Whether an operation depends on which hosted objects exist. Only the worker knows that.

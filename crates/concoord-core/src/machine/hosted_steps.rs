@@ -51,10 +51,8 @@ impl HostedSteps {
     /// Sends the present step to the worker, or defers it during the pause of an upgrade.
     pub(super) fn send(&mut self, at: &mut Applying<'_>, mut step: HostedStep) {
         let State { step: number, time_ms, clock_ms, .. } = *at.state;
-        let (id, bytes) = match step.call() {
-            Some(call) => (StepId::Call(call.id), call.arguments.len()),
-            None => (StepId::Internal(number), 0),
-        };
+        let id = step.call().map_or(StepId::Internal(number), |call| StepId::Call(call.id));
+        let bytes = step.argument_bytes();
         let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
         let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
         let Some(upgrade) = at.state.upgrade.as_mut().filter(|upgrade| upgrade.is_paused) else {

@@ -1,6 +1,8 @@
 //! The objects that live in the replica's process, built-in and embedded: their steps, and the
 //! effects of these.
 
+mod undo_log;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -27,6 +29,13 @@ pub(super) struct Objects {
     instances: Instances,
     /// The sum of [`Object::items`], without those that a constructor has added.
     pub(super) items: usize,
+}
+
+/// How far a method has run.
+enum Ran {
+    Ended(Outcome),
+    /// The call waits, at most until that log time.
+    Parked(Option<u64>),
 }
 
 /// The instances.
@@ -115,9 +124,10 @@ impl Objects {
         self.instances = instances;
     }
 
-    fn drop_instance(&mut self, id: ObjectId) {
-        let items = self.instances.remove(&id).map_or(0, |object| object.items());
-        self.items = self.items.saturating_sub(items);
+    fn drop_instance(&mut self, id: ObjectId) -> Option<Box<dyn Object>> {
+        let object = self.instances.remove(&id)?;
+        self.items = self.items.saturating_sub(object.items());
+        Some(object)
     }
 
     /// Adds the objects that have changed to a checkpoint.
@@ -156,20 +166,20 @@ impl Objects {
     /// Deletes an object in its initial state: the next call creates it again. An object stays if
     /// it is watched, has parked calls or timers, or was created with arguments or with the cluster.
     pub(super) fn delete_if_initial(&mut self, state: &mut State, id: ObjectId) {
-        let State { directory, waits, watches, .. } = &*state;
+        if self.is_unneeded(state, id) && state.waits.is_idle(id) {
+            state.directory.remove(id);
+            self.drop_instance(id);
+        }
+    }
+
+    /// Whether an object is like a new one, and has no watchers.
+    fn is_unneeded(&self, state: &State, id: ObjectId) -> bool {
         let is_initial = match self.instances.get(&id) {
             Some(object) => id != ObjectId::FIRST && object.is_initial(),
             // It was only watched, or it is a hosted one.
             None => !version1::needs_name(state, id),
         };
-        if is_initial
-            && !directory.configured.contains_key(&id)
-            && watches.count(id) == 0
-            && waits.is_idle(id)
-        {
-            state.directory.remove(id);
-            self.drop_instance(id);
-        }
+        is_initial && !state.directory.configured.contains_key(&id) && state.watches.count(id) == 0
     }
 }
 
@@ -190,6 +200,28 @@ impl Objects {
                 return false;
             }
         };
+        let (ran, effects) = self.execute(at, (class, object), call, method);
+        let outcome = match ran {
+            Ran::Ended(outcome) => outcome,
+            Ran::Parked(until) => {
+                self.park(at, object, (id, until), effects);
+                return false;
+            }
+        };
+        let has_returned = matches!(outcome, Outcome::Returned(_));
+        at.finish(id, outcome);
+        self.apply_effects(at, object, effects);
+        has_returned
+    }
+
+    /// Runs the method on an object that has a name. The caller must apply the effects.
+    fn execute(
+        &mut self,
+        at: &mut Applying<'_>,
+        (class, object): (&str, ObjectId),
+        call: &Call,
+        method: &str,
+    ) -> (Ran, Vec<ObjectEffect>) {
         self.instances.get_or_insert_with(object, || {
             self.classes.get(class).expect("a replica that lacks a class stops").create()
         });
@@ -197,7 +229,7 @@ impl Objects {
         let guard = call.guard.as_deref().filter(|it| at.state.find(&it.object) == Some(object));
         let version = at.state.view.version;
         let arguments = EncodedArguments::split(&call.arguments);
-        let made = self.step(at, object, (id, call.thread), |instance, context| {
+        let made = self.step(at, object, (call.id(), call.thread), |instance, context| {
             context.guard = guard.map(|guard| guard.token);
             arguments.as_ref().map(|arguments| {
                 let (interface, limit) =
@@ -214,19 +246,13 @@ impl Objects {
             at.state.directory.configure(object, *arguments != EncodedArguments::default());
         }
         let outcome = match result {
-            Ok(Ok(Reply::Parked { until })) => {
-                self.park(at, object, (id, until), effects);
-                return false;
-            }
+            Ok(Ok(Reply::Parked { until })) => return (Ran::Parked(until), effects),
             Ok(Ok(Reply::Value(value))) => outcome_of(Ok(value)),
             Ok(Ok(Reply::Encoded(bytes))) => outcome_of(Ok(Output::Encoded(bytes))),
             Ok(Err(exception)) => raised(exception),
             Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
         };
-        let has_returned = matches!(outcome, Outcome::Returned(_));
-        at.finish(id, outcome);
-        self.apply_effects(at, object, effects);
-        has_returned
+        (Ran::Ended(outcome), effects)
     }
 
     fn park(
@@ -254,11 +280,7 @@ impl Objects {
         // An object that is only watched has a name, but does not exist yet.
         let known = at.state.directory.find(class, &call.object.name);
         if let Some(object) = self.get(known) {
-            let outcome = match Arguments::decode(&call.arguments) {
-                Ok(arguments) => outcome_of(self.check_limit(object, &call.object, &arguments)),
-                Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
-            };
-            at.finish(call.id(), outcome);
+            at.finish(call.id(), self.answer_creation(object, call));
         } else if !self.run(at, class, call, INIT)
             && let Some(id) = at.state.directory.find(class, &call.object.name)
         {
@@ -267,6 +289,14 @@ impl Objects {
             if known.is_none() {
                 at.state.directory.remove(id);
             }
+        }
+    }
+
+    /// Answers a request to create an object that exists.
+    fn answer_creation(&self, object: &dyn Object, call: &Call) -> Outcome {
+        match Arguments::decode(&call.arguments) {
+            Ok(arguments) => outcome_of(self.check_limit(object, &call.object, &arguments)),
+            Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
         }
     }
 

@@ -165,22 +165,25 @@ pub(super) fn commit(
             }
         }
         let call = step.call().map(|call| call.id);
-        let Some(object) = step.object_mut() else { return at.state.catalog.has_worker() };
-        if changes.removed.contains(&object.class) {
-            if let Some(call) = call {
-                at.refuse(call, at.state.catalog.refuse_unknown(&object.class, objects.classes()));
+        for ObjectName { class, .. } in
+            step.parts_mut().iter_mut().filter_map(HostedStep::object_mut)
+        {
+            if changes.removed.contains(class) {
+                if let Some(call) = call {
+                    at.refuse(call, at.state.catalog.refuse_unknown(class, objects.classes()));
+                }
+                return false;
             }
-            return false;
+            *class = at.state.catalog.resolve(class).into();
         }
-        object.class = at.state.catalog.resolve(&object.class).into();
-        if let Some((call, guard)) = call.zip(step.guard_mut()) {
-            if changes.removed.contains(&guard.object.class) {
+        for guard in step.parts_mut().iter_mut().filter_map(HostedStep::guard_mut) {
+            if let Some(call) = call.filter(|_| changes.removed.contains(&guard.object.class)) {
                 at.refuse(call, guard.refusal());
                 return false;
             }
             guard.object.class = at.state.catalog.resolve(&guard.object.class).into();
         }
-        true
+        at.state.catalog.has_worker()
     });
     steps.resume(at, upgrade, Ok(()));
     Ok(())

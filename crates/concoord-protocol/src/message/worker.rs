@@ -180,6 +180,8 @@ pub enum HostedStep {
     /// As [`HostedStep::Skipped`], for [`HostedStep::EndSession`] with its session, or for
     /// [`HostedStep::Wake`]. The worker must still end the session, and find the hook that crashes it.
     SkippedSweep(Option<SessionId>),
+    /// Run the steps of these calls as one, all or none. The call has only an id and a method.
+    Transaction(MethodCall, Vec<Self>),
 }
 
 /// The result of an operation, as far as the replica knows it.
@@ -268,7 +270,8 @@ impl HostedStep {
         | Self::Create(call)
         | Self::Delete(call)
         | Self::Query(call, _)
-        | Self::WithoutCreation(call, _) = self
+        | Self::WithoutCreation(call, _)
+        | Self::Transaction(call, _) = self
         {
             Some(call)
         } else {
@@ -285,15 +288,39 @@ impl HostedStep {
         }
     }
 
+    /// Returns the steps of a transaction, or else this step.
+    #[must_use]
+    pub fn parts(&self) -> &[Self] {
+        if let Self::Transaction(_, parts) = self { parts } else { std::slice::from_ref(self) }
+    }
+
+    /// Returns the same as [`HostedStep::parts`], to change them.
+    pub fn parts_mut(&mut self) -> &mut [Self] {
+        if let Self::Transaction(_, parts) = self { parts } else { std::slice::from_mut(self) }
+    }
+
+    /// Returns the bytes of the arguments. For a transaction, that includes the rest of its calls.
+    #[must_use]
+    pub fn argument_bytes(&self) -> usize {
+        let Self::Transaction(_, parts) = self else {
+            return self.call().map_or(0, |call| call.arguments.len());
+        };
+        let size = |call: &MethodCall| {
+            let words = call.object.class.len() + call.object.name.len() + call.method.len();
+            size_of::<Self>() + words + call.context_bytes() + call.arguments.len()
+        };
+        parts.iter().filter_map(Self::call).map(size).sum()
+    }
+
     /// Returns the object, if the step concerns a single one.
     #[must_use]
     pub fn object(&self) -> Option<&ObjectName> {
         if let Self::Remove(object) = self {
             return Some(object);
         }
-        let is_list =
-            matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..)));
-        self.call().filter(|_| !is_list).map(|call| &call.object)
+        let has_many = matches!(self, Self::Transaction(..))
+            || matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..)));
+        self.call().filter(|_| !has_many).map(|call| &call.object)
     }
 
     /// Returns the same as [`HostedStep::object`], to change it.
@@ -313,7 +340,8 @@ impl HostedStep {
             | Self::Cancel(_)
             | Self::Wake
             | Self::Skipped
-            | Self::SkippedSweep(_) => None,
+            | Self::SkippedSweep(_)
+            | Self::Transaction(..) => None,
         }
     }
 
@@ -342,7 +370,8 @@ impl HostedStep {
             | Self::Create(call)
             | Self::Delete(call)
             | Self::Query(call, _)
-            | Self::WithoutCreation(call, _) => (call.id, &call.method),
+            | Self::WithoutCreation(call, _)
+            | Self::Transaction(call, _) => (call.id, &call.method),
             Self::Remove(_) | Self::RemoveClass(_) => (none, Operation::Remove.method()),
             Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
             Self::Cancel(call) => (*call, "__concoordcancel__"),

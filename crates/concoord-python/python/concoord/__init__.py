@@ -28,6 +28,7 @@ from concoord._client.proxy import (
     text,
 )
 from concoord._client.session import Session
+from concoord._client.transaction import Transaction
 from concoord._concoord import __version__, before_fork, close_all
 from concoord._host.callers import Caller
 from concoord._host.other_objects import (
@@ -51,6 +52,7 @@ __all__ = [
     "Proxy",
     "ProxyType",
     "Session",
+    "Transaction",
     "__version__",
     "atomic",
     "batch",

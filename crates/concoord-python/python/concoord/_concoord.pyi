@@ -72,6 +72,23 @@ class Client:
         """Connect. `proxy` is the proxy class that uses this client, if it is known."""
     def object(self, proxy: type, name: str, /) -> Client:
         """Return a client for another object that shares this session."""
+    def without_object(self) -> Client:
+        """Return a client of this session that names no object."""
+    def shares_session(self, other: Client, /) -> bool:
+        """Return whether both clients have the same session."""
+    @property
+    def is_hosted(self) -> bool | None:
+        """Whether the class is hosted; `None` if only the replicas know that."""
+    def inner_call(
+        self,
+        count: int,
+        are_hosted: bool | None,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any] | None,
+        /,
+    ) -> list[Any]:
+        """Encode a call for a transaction that has `count` others, on objects of that kind."""
     def guarded(self, holder: Client, token: int, /) -> Client:
         """Return a client whose calls run only while `holder`'s object is held under this token."""
     def created_with(self, init_arguments: dict[str, Any], /) -> Client:

@@ -22,6 +22,7 @@ __all__ = [
     "CallTimeoutError",
     "ClosedError",
     "ConcoordError",
+    "ConflictError",
     "FenceError",
     "LimitError",
     "LockLost",
@@ -36,6 +37,7 @@ __all__ = [
     "ResultTooLargeError",
     "SessionExpiredError",
     "TooLargeError",
+    "TransactionError",
     "UnblockingReturn",
     "UnreachableError",
     "WatchLostError",
@@ -97,6 +99,17 @@ class QuotaError(RefusedError):
     """
 
 
+class ConflictError(ConcoordError):
+    """A `compare_and_set` in a transaction has not found the expected value.
+
+    The transaction has no effect. Read the value again, and repeat it.
+    """
+
+
+class TransactionError(ConcoordError, RuntimeError):
+    """A call can't be part of the transaction, or a result was used before the block ended."""
+
+
 class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error
     """The caller no longer holds the lock. Another caller may hold it already.
 
@@ -154,7 +167,7 @@ class ObjectRemovedError(ConcoordError, LookupError):
 
 
 class TooLargeError(RefusedError, ValueError):
-    """The arguments of the call are too large."""
+    """The arguments of the call are too large, or a transaction exceeds a limit."""
 
 
 class ResultTooLargeError(ConcoordError, ValueError):
@@ -268,6 +281,10 @@ def _remote_class(bases: tuple[str, ...]) -> type[RemoteError]:
     if not known:
         return RemoteError
     return type("RemoteError", (RemoteError, *known), {"__module__": __name__})
+
+
+class FailedCall(Exception):  # noqa: N818 - callers get the exception inside
+    """How replicas report a failed transaction: the position of a call, and its exception."""
 
 
 class RemoteTraceback(Exception):  # noqa: N818 - only the cause of an error

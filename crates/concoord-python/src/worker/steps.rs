@@ -1,5 +1,7 @@
 //! Runs steps and reads with the Python part of a worker.
 
+mod transaction;
+
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::classes::ClassKind;
@@ -54,10 +56,9 @@ impl<'py> Host<'py> {
 
     /// Makes the host read the records of the objects of these calls together.
     pub(super) fn fetch(&self, calls: &[HostedCall]) -> PyResult<()> {
-        let mut keys: Vec<_> = calls.iter().filter_map(|call| self.key_of(&call.step)).collect();
-        keys.extend(
-            calls.iter().filter_map(|it| guard_of(&it.step)).map(|it| self.key(&it.object)),
-        );
+        let steps = || calls.iter().flat_map(|call| call.step.parts());
+        let mut keys: Vec<_> = steps().filter_map(|step| self.key_of(step)).collect();
+        keys.extend(steps().filter_map(guard_of).map(|guard| self.key(&guard.object)));
         keys.dedup();
         if keys.len() > 1 {
             self.object.call_method1("fetch", (keys,))?;
@@ -68,7 +69,7 @@ impl<'py> Host<'py> {
     /// Returns the key of the object that a client calls.
     fn key_of<'a>(&self, step: &'a HostedStep) -> Option<(&'a str, &'a str)> {
         step.call()
-            .filter(|_| !matches!(step, HostedStep::Query(..)))
+            .filter(|_| !matches!(step, HostedStep::Query(..) | HostedStep::Transaction(..)))
             .map(|it| self.key(&it.object))
     }
 
@@ -76,24 +77,39 @@ impl<'py> Host<'py> {
     pub(super) fn apply(&self, call: &HostedCall, to: &mut Vec<StepProgress>) -> PyResult<()> {
         let HostedCall { number, first_token, ref step } = *call;
         running::set_first_token(first_token);
-        let guard = guard_of(step);
-        if let Some(guard) = guard {
+        for guard in step.parts().iter().filter_map(guard_of) {
             self.object.call_method1("settle", self.key(&guard.object))?;
         }
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
-        // Its random numbers and its `Command` depend on these values only.
-        let (CallId { session, sequence }, name) = step.label();
-        let thread = step.call().map_or(0, |call| call.thread);
-        let begun = (session.0, sequence, thread, name, self.key_of(step));
-        self.object.call_method1(intern!(self.object.py(), "begin_step"), (begun,))?;
-        let outcome = running::with_caller(step.call(), || {
-            let refusal = guard.and_then(|guard| self.check_guard(guard));
-            refusal.map_or_else(|| self.run(number, step, to), |refusal| Ok(Some(refusal)))
-        })?;
+        self.object.call_method1(intern!(self.object.py(), "begin_step"), (self.begun(step),))?;
+        let outcome = self.run_guarded(number, step, to)?;
         self.add_woken(number, to)?;
         to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
         Ok(())
+    }
+
+    /// Returns a step as the host knows it. Its random numbers and its `Command` depend on this only.
+    fn begun<'a>(
+        &self,
+        step: &'a HostedStep,
+    ) -> (u64, u64, u64, &'a str, Option<(&'a str, &'a str)>) {
+        let (CallId { session, sequence }, name) = step.label();
+        let thread = step.call().map_or(0, |call| call.thread);
+        (session.0, sequence, thread, name, self.key_of(step))
+    }
+
+    /// Runs a step in the name of its caller, unless its guard fails.
+    fn run_guarded(
+        &self,
+        number: u64,
+        step: &HostedStep,
+        to: &mut Vec<StepProgress>,
+    ) -> PyResult<Option<Outcome>> {
+        running::with_caller(step.call(), || {
+            let refusal = guard_of(step).and_then(|guard| self.check_guard(guard));
+            refusal.map_or_else(|| self.run(number, step, to), |refusal| Ok(Some(refusal)))
+        })
     }
 
     /// Returns the outcome of a call that its guard keeps from running.
@@ -120,6 +136,11 @@ impl<'py> Host<'py> {
             HostedStep::Create(call) => return self.call(intern!(py, "creator"), call),
             HostedStep::WithoutCreation(call, refusal) => return self.call_existing(call, refusal),
             HostedStep::Query(call, query) => return self.query(call, query).map(Some),
+            HostedStep::Transaction(_, parts) => {
+                return self
+                    .run_together(parts, |part| self.run_guarded(number, part, to))
+                    .map(Some);
+            }
             HostedStep::Delete(call) => {
                 let existed = host.call_method1("remove", self.key(&call.object));
                 return Ok(Some(self.outcome(existed)));

@@ -9,6 +9,7 @@ use concoord_protocol::call::{
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, Request};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction;
 
 use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
 use crate::node::replica_handle::ReplicaHandle;
@@ -147,6 +148,11 @@ impl Authorizer {
             Access::List => self.identity.check_all(Right::Read)?,
             Access::Quotas => self.identity.check_all(Right::Admin)?,
             Access::Revoke | Access::Code => self.check_operator()?,
+            // The replica refuses a transaction whose calls can't be read.
+            Access::Inner => transaction::calls(call)
+                .iter()
+                .flatten()
+                .try_for_each(|inner| self.check_call(inner))?,
         }
         // The outcome of a guarded call reveals whether that lock is held.
         match &call.guard {

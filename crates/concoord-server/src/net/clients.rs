@@ -20,6 +20,7 @@ use concoord_protocol::message::{
     read_message,
 };
 use concoord_protocol::quota::{ChosenQuotas, Quota};
+use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
 
 use crate::access::{AuditLog, Authorizer, Filtered, ReplicaKeys, Source};
@@ -281,6 +282,11 @@ impl Clients {
                 self.audit.request("quota", identity, source, &named.join(" "));
             }
             Access::Code => self.audit.request("code", identity, source, &call.method),
+            Access::Inner => {
+                for inner in transaction::calls(call).iter().flatten() {
+                    self.audit_call(identity, source, inner);
+                }
+            }
             Access::Public | Access::Read | Access::Write | Access::List => {}
         }
     }

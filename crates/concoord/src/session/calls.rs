@@ -50,6 +50,7 @@ use concoord_protocol::view::ClusterId;
 use super::Ticket;
 use super::creation::Creation;
 use super::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
+use crate::reply::lacks_transactions;
 
 /// Beyond this number of bytes of open arguments, further calls wait. It is half of what a replica
 /// accepts from one connection before it closes it, so one more call always fits.
@@ -133,8 +134,8 @@ struct SentCall {
     cancelled: bool,
     /// The call was sent more than once, so the session doesn't know whether it was parked.
     repeated: bool,
-    /// A repeated copy was denied with this text; see [`Calls::check_denial`].
-    denial: Option<String>,
+    /// A repeated copy got this refusal; see [`Calls::check_denial`].
+    denial: Option<Refusal>,
 }
 
 impl Calls {
@@ -512,19 +513,21 @@ impl Calls {
     ///
     /// The token may have lost a right since the first copy of a call was sent. So if a repeated
     /// copy is denied, the session cancels the call. The reply to that tells whether it has run.
+    /// The same goes for a transaction at a replica that has not seen version 2 begin yet.
     pub(super) fn check_denial(&mut self, number: u64, outcome: Outcome) -> Option<Outcome> {
         let Outcome::Refused(refusal) = &outcome else { return Some(outcome) };
         let sent = self.sent.get_mut(&number).or_else(|| self.parked.get_mut(&number));
+        let is_denial = matches!(refusal, Refusal::Denied(_)) || lacks_transactions(refusal);
         match (refusal, sent) {
-            (Refusal::Denied(text), Some(sent)) if sent.repeated => {
-                sent.denial = Some(text.clone());
+            (_, Some(sent)) if is_denial && sent.repeated => {
+                sent.denial = Some(refusal.clone());
                 sent.cancelled = true;
                 self.resent.remove(&number);
                 self.to_resend.push_back(number);
                 None
             }
-            (Refusal::Cancelled, Some(SentCall { denial: Some(text), .. })) => {
-                Some(Outcome::Refused(Refusal::Denied(text.clone())))
+            (Refusal::Cancelled, Some(SentCall { denial: Some(denial), .. })) => {
+                Some(Outcome::Refused(denial.clone()))
             }
             _ => Some(outcome),
         }

@@ -61,7 +61,7 @@ fn embedding(interface: Interface) -> ClassChanges {
 
 impl Harness {
     /// Requests an upgrade to these hosted classes.
-    fn request(&mut self, classes: &[&str], changes: ClassChanges) {
+    pub(super) fn request(&mut self, classes: &[&str], changes: ClassChanges) {
         let model = hosting().code().interfaces[0].clone();
         let interfaces =
             classes.iter().map(|it| Interface { class: (*it).into(), ..model.clone() });
@@ -80,7 +80,7 @@ impl Harness {
         self.apply(Command::PauseForUpgrade(id));
     }
 
-    fn decide(&mut self, result: Result<(), UpgradeError>) {
+    pub(super) fn decide(&mut self, result: Result<(), UpgradeError>) {
         let id = self.machine.pending_upgrade().expect("the request was accepted").id;
         self.apply(Command::EndUpgrade(id, result));
     }
@@ -99,7 +99,7 @@ impl Harness {
     }
 
     /// Returns the steps that the last entry has sent to the worker, deferred or not.
-    fn steps(&self) -> Vec<HostedStep> {
+    pub(super) fn steps(&self) -> Vec<HostedStep> {
         let step = |effect: &Effect| {
             let (Effect::Host(call) | Effect::HostDeferred(.., call)) = effect else { return None };
             Some(call.step.clone())

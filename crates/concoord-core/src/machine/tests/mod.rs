@@ -8,6 +8,7 @@ mod loaded_machines;
 mod lost_steps;
 mod quotas;
 mod spellings;
+mod transactions;
 
 use std::time::Duration;
 

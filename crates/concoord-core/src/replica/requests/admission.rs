@@ -8,6 +8,7 @@ use concoord_protocol::limits::{
 };
 use concoord_protocol::message::{Answer, ClientHello, Welcome};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction;
 
 use super::Requests;
 use crate::machine::Machine;
@@ -74,7 +75,14 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         let words = format!("a call acknowledges at most {RECEIVED_MAX} received replies");
         return Some(Refusal::Malformed(words));
     }
-    if let Some(operation) = Operation::of(&call.method) {
+    let operation = Operation::of(&call.method);
+    if operation == Some(Operation::Transaction) {
+        // Without this operation, its name is that of a private method, and is refused below.
+        if machine.has_operation(Operation::Transaction) {
+            let inner = transaction::calls(call);
+            return inner.map_or_else(Some, |all| all.iter().find_map(|it| refusal(it, machine)));
+        }
+    } else if let Some(operation) = operation {
         let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
         let words = "this read must bypass the log, so it can't acknowledge replies";
         return would_be_logged.then(|| Refusal::Malformed(words.into()));

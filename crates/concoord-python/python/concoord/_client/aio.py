@@ -7,6 +7,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from concoord._block import open_block, refuse_in_block
 from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.ownership import (
     Ownership,
@@ -51,6 +52,7 @@ class Watch:
 
     def __init__(self, client: Client) -> None:
         """Start the watch in the running event loop."""
+        refuse_in_block("a watch")
         watcher = next(callers)
         self.begun: asyncio.Task[int] = asyncio.create_task(call(client, WATCH, (), {}, watcher))
         self._changes = _changes(client, watcher, self.begun)
@@ -141,6 +143,9 @@ class Proxy(Subscriptable):
         self._client = closed_client(type(self), self._client)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        # Join at once, so that a call without `await` is not lost.
+        if (block := open_block()) is not None:
+            return block.join(self._client, method, args, kwargs)
         if self._starting_watch is not None:
             return self._call_watched(self._starting_watch, method, args, kwargs)
         return call(self._client, method, args, kwargs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from concoord._block import refuse_in_block
 from concoord._client.green import wait_for
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ class Batch:
 
     def add(self, call: Call) -> None:
         """Add a call."""
+        refuse_in_block("a batch")
         self._calls.append(call)
 
 

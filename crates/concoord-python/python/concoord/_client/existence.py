@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, cast, overload
 
+from concoord._block import open_block
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import Proxy
 from concoord._interface import REMOVE
@@ -54,7 +55,10 @@ def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """
     client, _ = _parts(proxy)
     if isinstance(proxy, Proxy):
-        return bool(client.call(REMOVE))
+        return cast("bool", client.call(REMOVE))
+    # Join a transaction at once, so that a removal without `await` is not lost.
+    if (block := open_block()) is not None:
+        return cast("Any", block.join(client, REMOVE, (), {}))
     from concoord._client.loop_calls import call  # it imports asyncio
 
     return call(client, REMOVE, (), {})

@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
+from concoord._block import refuse_in_block
 from concoord._client.batch import Call
 from concoord._client.green import wait_readable
 from concoord._client.ownership import closed_client
@@ -168,6 +169,7 @@ class BatchProxy(FutureProxy):
         self._call = self._collect
 
     def _collect(self, method: str, /, *args: Any, **kwargs: Any) -> Pending:
+        refuse_in_block("a proxy that returns futures")
         pending = Pending(self)
         # Like any other call, it can't be cancelled.
         pending.set_running_or_notify_cancel()

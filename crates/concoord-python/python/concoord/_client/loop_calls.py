@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from typing import TYPE_CHECKING, Any
 
+from concoord._block import open_block
 from concoord._concoord import LoopCalls
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ async def call(
 
     All calls that tasks make in one turn of the event loop are sent together.
     """
+    if (block := open_block()) is not None:
+        return block.join(client, method, args, kwargs)
     loop = asyncio.get_running_loop()
     calls = _calls_of(loop)
     caller = task_caller(loop) if caller is None else caller

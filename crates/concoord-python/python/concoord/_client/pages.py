@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+from concoord._block import open_block
 from concoord.exception import ResultTooLargeError
 
 if TYPE_CHECKING:
@@ -67,11 +68,11 @@ def _paged(whole: Any, arguments: tuple[str, ...]) -> Any:
 
 
 def _awaited_paged(whole: Any, arguments: tuple[str, ...]) -> Any:
-    @functools.wraps(whole)
     async def read(self: Any) -> Any:
         try:
             return await whole(self)
         except ResultTooLargeError:
             return [item async for item in awaited_pages(self, arguments)]
 
-    return read
+    # In a transaction, the call must not wait for an `await`.
+    return functools.wraps(whole)(lambda self: whole(self) if open_block() else read(self))

@@ -9,6 +9,7 @@ import weakref
 from typing import TYPE_CHECKING
 
 from concoord._client.object_names import ObjectNames
+from concoord._client.transaction import Transaction
 from concoord._concoord import Client
 from concoord._old_names import keep_old_name
 
@@ -92,6 +93,20 @@ class Session:
         other one is listed once.
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
+
+    def transaction(self) -> Transaction:
+        """Collect the calls of a `with` or `async with` block, and run them all or not at all.
+
+        >>> with session.transaction() as t:
+        ...     alice.withdraw(30)
+        ...     bob.deposit(30)
+        >>> t.results
+        [70, 30]
+
+        Each call that this thread or task makes in the block joins the transaction. Its proxy must
+        share this session. The end of the block sends the calls, and raises the first exception.
+        """
+        return Transaction(self._client)
 
     def close(self) -> None:
         """End the session, for all proxies that share it."""

@@ -78,6 +78,8 @@ class AtomicHost(FencingHost):
         super().__init__(classes, records)
         self._names = {hosted.cls: name for name, hosted in classes.items()}
         self._savepoints: list[Savepoint] = []
+        self._transactions = 0
+        """1 while the first savepoint is that of a transaction, and not of an atomic method."""
         self._callers: list[Key | None] = []
         """The objects whose methods wait for an inner call; `None` for a read-only method."""
         self._used: set[Key] = set()
@@ -93,7 +95,7 @@ class AtomicHost(FencingHost):
         if method in self._classes[class_name].lazy:
             raise TypeError(str(self._classes[class_name].lazy[method]))
         self._leave()
-        if not self._callers:
+        if not self._callers and not self._savepoints:
             self._used.clear()
         return super().method_for_read(class_name, name, method)
 
@@ -152,12 +154,7 @@ class AtomicHost(FencingHost):
         waits = _waits.current()
         step = waits.step
         self._collect_ended(waits)
-        # The results of calls that were woken before must not follow changes that are undone.
-        woken, start = self._ended, self._detached[1] if self._detached[0] is self._ended else 0
-        woken[start:] = [(it[0], it[1], detached(it[2])) for it in woken[start:]]
-        self._detached = woken, len(woken)
-        savepoint = Savepoint({}, len(woken), self._removed.copy())
-        self._savepoints.append(savepoint)
+        savepoint = self._open_savepoint()
         try:
             self._save(key)
             return function()
@@ -172,6 +169,17 @@ class AtomicHost(FencingHost):
                 for each, saved in savepoint.objects.items():
                     outer.objects.setdefault(each, saved)
 
+    def _open_savepoint(self) -> Savepoint:
+        self._detach_woken()
+        self._savepoints.append(Savepoint({}, len(self._ended), self._removed.copy()))
+        return self._savepoints[-1]
+
+    def _detach_woken(self) -> None:
+        """Copy the results of the calls that were woken, so that they follow no later change."""
+        woken, start = self._ended, self._detached[1] if self._detached[0] is self._ended else 0
+        woken[start:] = [(it[0], it[1], detached(it[2])) for it in woken[start:]]
+        self._detached = woken, len(woken)
+
     def _save(self, key: Key) -> None:
         objects = self._savepoints[-1].objects
         if key in objects:
@@ -180,8 +188,8 @@ class AtomicHost(FencingHost):
             objects[key] = SavedObject(self._classes[key[0]], self._objects.changed[key])
         except Exception as error:
             message = (
-                f"an atomic method can't use the object {key[1]!r:.200} of {key[0]}, which can't "
-                f"be pickled: {describe(error)}"
+                f"a transaction or an atomic method can't use the object {key[1]!r:.200} of "
+                f"{key[0]}, which can't be pickled: {describe(error)}"
             )
             raise TypeError(message) from None
 
@@ -208,7 +216,8 @@ class AtomicHost(FencingHost):
         """Raise an error if the running method can't use that object."""
         if self._is_creating:
             raise RuntimeError(other_objects.NOT_IN_CONSTRUCTOR)
-        if not self._is_reading() and not (self._savepoints and self._changing()):
+        is_atomic = len(self._savepoints) > self._transactions
+        if not self._is_reading() and not (is_atomic and self._changing()):
             message = (
                 "concoord.get needs @concoord.atomic on the method that the client or timer calls, "
                 "or a client's call of a read-only method"

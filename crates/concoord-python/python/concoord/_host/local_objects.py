@@ -8,19 +8,28 @@ import functools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _findings
+from concoord._block import OTHER_SESSION, Block, open_block
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
-from concoord._host.atomic_host import AtomicHost
 from concoord._host.callers import Caller
 from concoord._host.classes import Classes, HostedClass
-from concoord._host.copies import copy
+from concoord._host.copies import copy, detached
+from concoord._host.transactions import TransactionHost
 from concoord._interface import CREATE, REMOVE, module_name
 from concoord._records import check_argument
-from concoord.exception import BlockingReturn, FenceError, UnblockingReturn
+from concoord.exception import (
+    BlockingReturn,
+    ConflictError,
+    FailedCall,
+    FenceError,
+    TransactionError,
+    UnblockingReturn,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from concoord._block import Placeholder
     from concoord._host.host import Step
     from concoord._host.waits import Key
 
@@ -52,7 +61,7 @@ class LocalObjects:
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(hosted.warnings())
         with _Isolated(None):
-            self._host = AtomicHost(hosted, cast("Any", _EmptyStore()))
+            self._host = TransactionHost(hosted, cast("Any", _EmptyStore()))
         self._host.first_token = lambda: self._step
         self._host.running_caller = lambda: self._running
 
@@ -76,10 +85,11 @@ class LocalObjects:
 
     def remove(self, cls: type, name: str = "") -> bool:
         """Remove an object with its timers. Return whether it existed."""
-        key = self._key(cls, name)
-        with _Isolated(self._host):
-            self._begin(key, REMOVE)
-            return self._host.remove(*key)
+        return cast("bool", self._call(self._key(cls, name), None, REMOVE))
+
+    def transaction(self) -> Block:
+        """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
+        return _Transaction(self)
 
     def advance(self, seconds: float = 0, **units: float) -> None:
         """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`."""
@@ -112,41 +122,97 @@ class LocalObjects:
             raise TypeError(message)
         return self._names[cls], name
 
-    def _begin(self, key: Key | None, method: str, guard: Guard | None = None) -> None:
+    def _begin(self, key: Key | None, method: str, *guards: Guard | None) -> Step:
         self._step += 1
         step: Step = (self.caller.session, self._step, 0, method, key)
         self._host.begin(self._step, 0, self._clock_ms, False)
-        if guard is not None:
+        for guard in filter(None, guards):
             self._host.settle(*guard[0])
         self._host.begin_step(step)
+        return step
 
     def _call(
         self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
     ) -> Any:
-        host, (args, kwargs) = self._host, copy((args, kwargs))
+        args, kwargs = copy((args, kwargs))
         # Pickle visits each part.
         pickling.dumps((args, kwargs), reducer_override=_check)
-        with _Isolated(host):
+        if (block := open_block()) is not None:
+            return block.join((self, key, guard), method, args, kwargs)
+        with _Isolated(self._host):
             self._begin(key, method, guard)
-            self._running = dataclasses.astuple(self.caller)
             try:
-                if guard is not None and not host.guards(*guard[0], guard[1]):
-                    (class_name, name), token = guard
-                    message = f"{class_name} {name!r} is no longer held with fencing token {token}"
-                    raise FenceError(message)
-                function = (host.creator if method == CREATE else host.method)(*key, method)
-                if function is None:
-                    message = f"{key[0]} has no public method '{method}'"
-                    raise AttributeError(message)
-                return copy(function(*args, **kwargs))
-            except UnblockingReturn as error:
-                return copy(error.returnvalue)
-            except BlockingReturn:
-                message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
-                raise RuntimeError(message) from None
+                return self._execute(key, guard, method, args, kwargs)
             finally:
-                self._running = None
+                self._host.take_ended()
+
+    def _execute(self, key: Key, guard: Guard | None, method: str, args: Any, kwargs: Any) -> Any:
+        host = self._host
+        if method == REMOVE:
+            return host.remove(*key)
+        self._running = dataclasses.astuple(self.caller)
+        try:
+            if guard is not None and not host.guards(*guard[0], guard[1]):
+                (class_name, name), token = guard
+                message = f"{class_name} {name!r} is no longer held with fencing token {token}"
+                raise FenceError(message)
+            function = (host.creator if method == CREATE else host.method)(*key, method)
+            if function is None:
+                message = f"{key[0]} has no public method '{method}'"
+                raise AttributeError(message)
+            return copy(function(*args, **kwargs))
+        except UnblockingReturn as error:
+            return copy(error.returnvalue)
+        except BlockingReturn:
+            message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
+            raise RuntimeError(message) from None
+        finally:
+            self._running = None
+
+    def _run_together(self, calls: list[tuple[Key, Guard | None, str, Any, Any]]) -> list[Any]:
+        host = self._host
+        results: list[Any] = []
+        with _Isolated(host):
+            step = self._begin(None, "", *(guard for _, guard, *_ in calls))
+            host.begin_transaction([key for key, *_ in calls])
+            try:
+                for key, guard, method, args, kwargs in calls:
+                    host.begin_part((*step[:3], method, key))
+                    results.append(
+                        _checked(method, self._execute(key, guard, method, args, kwargs))
+                    )
+            except Exception as error:
+                # Its arguments must not follow the undo.
+                copied = detached(error).with_traceback(error.__traceback__)
+                raise FailedCall(len(results), copied) from None
+            finally:
+                host.end_transaction(len(results) == len(calls))
                 host.take_ended()
+        return results
+
+
+def _checked(method: str, result: Any) -> Any:
+    """Return the result of a call in a transaction, unless that is a condition that has failed."""
+    if method == "compare_and_set" and result is False:
+        message = "compare_and_set has not found the expected value"
+        raise ConflictError(message)
+    return result
+
+
+class _Transaction(Block):
+    """A transaction of `LocalObjects`."""
+
+    def __init__(self, objects: LocalObjects) -> None:
+        super().__init__()
+        self._objects = objects
+
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
+        if not isinstance(callee, tuple) or callee[0] is not self._objects:
+            raise TransactionError(OTHER_SESSION)
+        return self._add((*callee[1:], method, args, kwargs), callee[1], method)
+
+    def _run(self, calls: list[Any]) -> Any:
+        return self._objects._run_together(calls)  # noqa: SLF001 - of this module
 
 
 def _check(part: Any) -> Any:
@@ -205,7 +271,7 @@ class _EmptyStore:
 class _Isolated:
     """Lets the functions of `concoord` use these objects, in a `with` block."""
 
-    def __init__(self, host: AtomicHost | None) -> None:
+    def __init__(self, host: TransactionHost | None) -> None:
         self._host = host
         self._before = other_objects.set_objects(host), _waits.current()
 

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._host import determinism, pickling, version
 from concoord._host import waits as _waits
-from concoord._host.atomic_host import AtomicHost
 from concoord._host.classes import LOST_HOOK, Classes
 from concoord._host.export import Export
 from concoord._host.host import Host
 from concoord._host.migrating import migrate_all, restoring
 from concoord._host.object_waits import ObjectWaits
 from concoord._host.state import fork, open_pipe
+from concoord._host.transactions import TransactionHost
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -61,12 +61,12 @@ class BlockHost(Host):
         self.passes_commands = any(hosted.with_command for hosted in self._classes.values())
         return *code, warnings
 
-    def with_store(self, records: Records, keeps_objects: bool) -> AtomicHost:
+    def with_store(self, records: Records, keeps_objects: bool) -> TransactionHost:
         """Return the host that replaces this one."""
         self.set_version(max(version.current, version.V2))
         self._classes.pop("", None)
         waits = ObjectWaits.split(_waits.current())
-        host = AtomicHost(self._classes, records)
+        host = TransactionHost(self._classes, records)
         while keeps_objects and self._objects:
             key, instance = self._objects.popitem()
             host.adopt(key, instance, waits(key))

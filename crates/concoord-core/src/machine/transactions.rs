@@ -1,0 +1,84 @@
+//! Transactions: checks their calls, and passes them together to the place where their objects live.
+//!
+//! A transaction is one call to its session, so it runs once. [`plan`] first checks each inner call
+//! as if it came alone. Then [`Objects`] runs them here, or the worker runs them as one step. The two
+//! can't be mixed: the machine would have to wait for the worker to learn what to undo.
+//!
+//! For the same reason, the machine does not know whether a hosted transaction succeeds. So watchers
+//! of its objects get none of its calls, only the notice that a transaction may have changed them.
+
+use std::collections::BTreeSet;
+
+use concoord_protocol::call::{Call, CallId, Outcome};
+use concoord_protocol::json_mark::without_mark;
+use concoord_protocol::message::{HostedStep, MethodCall};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction::{self, Flaw};
+use concoord_protocol::value::Exception;
+
+use super::applying::{Applying, raised};
+use super::catalog::FoundClass;
+use super::hosted_steps::HostedSteps;
+use super::objects::Objects;
+use super::state::State;
+use super::watch_calls;
+
+/// The calls of a transaction that may run, each with its class.
+pub(super) struct Plan<'a>(Vec<(FoundClass<'a>, Call)>);
+
+/// Checks the calls of a transaction. `check` does so for a single call, and returns its class.
+///
+/// # Errors
+/// The outcome of a transaction that must not run.
+pub(super) fn plan<'a>(
+    objects: &Objects,
+    call: &Call,
+    check: impl Fn(&Call) -> Result<FoundClass<'a>, Outcome>,
+) -> Result<Plan<'a>, Outcome> {
+    let mut plan: Vec<(FoundClass<'a>, Call)> = Vec::new();
+    for mut call in transaction::calls(call).map_err(Outcome::Refused)? {
+        let class = check(&call).and_then(|class| {
+            let flaw = if !class.is_hosted() && !objects.can_undo(class.name()) {
+                Flaw::NoUndo(class.name().into())
+            } else if plan.first().is_some_and(|(first, _)| first.is_hosted() != class.is_hosted())
+            {
+                Flaw::Mixed
+            } else {
+                return Ok(class);
+            };
+            Err(raised(Exception::of("concoord.exception", "TransactionError", flaw.to_string())))
+        });
+        let class = class.map_err(|outcome| transaction::failure(plan.len(), outcome))?;
+        if !class.is_hosted()
+            && let Some(arguments) = without_mark(&call.arguments)
+        {
+            call.arguments = arguments;
+        }
+        plan.push((class, call));
+    }
+    Ok(Plan(plan))
+}
+
+/// Runs a transaction. `hosted_step` returns the step for a single call of a hosted object.
+pub(super) fn run(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    (id, Plan(calls)): (CallId, Plan<'_>),
+    hosted_step: impl Fn(&State, FoundClass<'_>, Call) -> HostedStep,
+) {
+    if calls.first().is_none_or(|(class, _)| !class.is_hosted()) {
+        return objects.run_together(at, id, &calls);
+    }
+    at.state.step += 1;
+    let method = Operation::Transaction.method();
+    let changing = calls.iter().filter(|(class, call)| !class.interface.is_read_only(&call.method));
+    let watched: BTreeSet<_> = changing.filter_map(|(_, it)| at.state.find(&it.object)).collect();
+    for object in watched {
+        watch_calls::notify_call(at, object, &Call { method: method.into(), ..Call::default() });
+    }
+    at.state.sessions.start(id.session, id.sequence);
+    let whole = MethodCall { id, method: method.into(), ..MethodCall::default() };
+    let parts = calls.into_iter().map(|(class, call)| hosted_step(at.state, class, call)).collect();
+    steps.send(at, HostedStep::Transaction(whole, parts));
+}

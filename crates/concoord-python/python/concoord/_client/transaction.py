@@ -1,0 +1,78 @@
+"""Transactions of a session: calls that are sent as one, and take effect all or not at all."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from concoord._block import OTHER_SESSION, Block
+from concoord._concoord import Client
+from concoord._interface import CREATE
+from concoord.exception import FailedCall, TooLargeError, TransactionError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from concoord._block import Placeholder
+
+TRANSACTION = "__concoordtransaction__"
+
+ARGUMENT_BYTES_MAX = 4 << 20
+"""The limit that replicas have for the arguments of a call."""
+
+
+class Transaction(Block):
+    """The calls that a thread or task makes in a `with` or `async with` block.
+
+    They are sent as one call at its end, and take effect all or not at all. Afterwards, `results`
+    contains the result of each call. If a call raises, the end of the block raises that exception,
+    and `failed` is the position of the call.
+    """
+
+    def __init__(self, client: Client) -> None:
+        """Create a transaction in the session of that client."""
+        super().__init__()
+        self._client = client.without_object()
+        self._bytes = 0
+        self._created: set[Client] = set()
+        self._are_hosted: bool | None = None
+
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
+        """Add the call of a client. Its object is created first, if its proxy has arguments."""
+        if not isinstance(callee, Client) or not callee.shares_session(self._client):
+            raise TransactionError(OTHER_SESSION)
+        creation = None if method == CREATE or callee in self._created else callee.creation
+        count = len(self._calls) + (creation is not None)
+        call = callee.inner_call(count, self._are_hosted, method, args, kwargs)
+        class_name, name, _, arguments, _ = call
+        size = self._bytes + len(arguments) + (len(creation[0]) if creation else 0)
+        if size > ARGUMENT_BYTES_MAX:
+            message = "the arguments of all calls of a transaction may take at most 4 MiB"
+            raise TooLargeError(message)
+        if creation:
+            self._add([class_name, name, CREATE, creation[0], None], (class_name, name), CREATE)
+        placeholder = self._add(call, (class_name, name), method)
+        self._bytes = size
+        self._created.add(callee)
+        if self._are_hosted is None:
+            self._are_hosted = callee.is_hosted
+        return placeholder
+
+    def _run(self, calls: list[Any]) -> Any:
+        return self._client.call(TRANSACTION, *calls)
+
+    async def __aenter__(self) -> Self:
+        """Collect the calls of this task from now on."""
+        return self.__enter__()
+
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
+        """Run the calls, and raise the first exception. Drop them if the block raised."""
+        # Programs without asyncio must not pay for its import.
+        from concoord._client.loop_calls import call
+
+        calls = tuple(self._end_block())
+        if kind is None:
+            try:
+                ended = await call(self._client, TRANSACTION, calls, {}) if calls else []
+            except FailedCall as failure:
+                ended = failure
+            self._finish(ended)
