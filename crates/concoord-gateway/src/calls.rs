@@ -1,5 +1,7 @@
 //! Turns an HTTP request into a method call, and runs the call.
 
+mod transaction;
+
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value};
@@ -42,19 +44,25 @@ impl HttpCall {
         (class, method): (&str, &str),
     ) -> Result<Self, Problem> {
         let interface = classes.find(class)?;
-        if !is_callable(method) && method != Operation::Create.method() {
-            return Err(ProblemKind::NotFound.with(format!("{method:?} is not a public method")));
-        }
+        check_public(method)?;
         let read = if body.is_none() { Some(read_only(interface, method)?) } else { None };
-        let CallQuery { name, args, guard, form, texts } = CallQuery::parse(head, read)?;
-        let (text, memory) = match (body, args) {
-            (Some((text, memory)), None) => (text, Some(memory)),
-            (None, args) => (args.unwrap_or_default(), None),
-            (Some(_), Some(_)) => {
-                return Err(ProblemKind::BadRequest.with("a POST has its arguments in the body"));
-            }
-        };
-        let text = if text.trim().is_empty() { "[]" } else { &text };
+        let mut query = CallQuery::parse(head, read)?;
+        let (text, memory) = body.unzip();
+        if text.is_some() && query.args.is_some() {
+            return Err(ProblemKind::BadRequest.with("a POST has its arguments in the body"));
+        }
+        query.args = text.or(query.args);
+        Self::new(classes, (interface, method), query, read)?.of_request(head, memory)
+    }
+
+    /// Converts the arguments and the options of a call. `read` is the method of a `GET`.
+    fn new(
+        classes: &Classes,
+        (interface, method): (&Interface, &str),
+        CallQuery { name, args, guard, form, texts }: CallQuery,
+        read: Option<&Method>,
+    ) -> Result<Self, Problem> {
+        let text = args.as_deref().filter(|text| !text.trim().is_empty()).unwrap_or("[]");
         let mut arguments =
             concoord_json::arguments(text).map_err(|it| ProblemKind::BadRequest.with(it))?;
         for (name, texts) in &texts {
@@ -79,9 +87,19 @@ impl HttpCall {
             method: method.into(),
             arguments,
             form,
-            idempotency_key: header(head, "Idempotency-Key")?.map(str::to_owned),
-            _memory: memory,
+            idempotency_key: None,
+            _memory: None,
         })
+    }
+
+    /// Adds what belongs to the whole request.
+    fn of_request(
+        self,
+        head: &Parts,
+        memory: Option<OwnedSemaphorePermit>,
+    ) -> Result<Self, Problem> {
+        let idempotency_key = header(head, "Idempotency-Key")?.map(str::to_owned);
+        Ok(Self { idempotency_key, _memory: memory, ..self })
     }
 
     /// Makes the call, in the session if there is one. Returns the text of the reply.
@@ -102,6 +120,8 @@ impl HttpCall {
         // refused: the stored result may claim a lock that the first session has lost.
         self.options.thread = session.as_ref().map(SessionInUse::caller);
         let form = self.form;
+        let field =
+            if self.method == Operation::Transaction.method() { "results" } else { "result" };
         let result = match self.idempotency_key.take() {
             // If the HTTP client disconnects, this cancels a call that waits at its object.
             None => client.call_as(&self.options, &self.method, &self.arguments, limit).await,
@@ -118,8 +138,15 @@ impl HttpCall {
         if let Some(session) = &session {
             session.check().await?;
         }
-        Ok(format!("{{\"result\":{}}}\n", form.write(&result?)))
+        Ok(format!("{{\"{field}\":{}}}\n", form.write(&result?)))
     }
+}
+
+fn check_public(method: &str) -> Result<(), Problem> {
+    if is_callable(method) || method == Operation::Create.method() {
+        return Ok(());
+    }
+    Err(ProblemKind::NotFound.with(format!("{method:?} is not a public method")))
 }
 
 /// Returns the method that a `GET` names.

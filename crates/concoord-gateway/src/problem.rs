@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use concoord::{Error, Exception, Refusal, Value};
+use concoord::{Error, Exception, Refusal, TransactionError, Value};
 use concoord_json::AsJson;
 use concoord_protocol::json_mark::field_errors;
 use concoord_protocol::quota::is_quota_error;
@@ -44,6 +44,8 @@ pub(crate) struct Problem {
     detail: String,
     /// The exception that the method raised.
     exception: Option<Box<Exception>>,
+    /// The position of the call at which a transaction has failed.
+    call: Option<usize>,
 }
 
 /// A problem as the client gets it.
@@ -54,6 +56,8 @@ struct Details<'a> {
     status: u16,
     detail: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
+    call: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     exception: Option<AsJson<'a, Exception>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     errors: Option<AsJson<'a, Value>>,
@@ -61,7 +65,7 @@ struct Details<'a> {
 
 impl ProblemKind {
     pub(crate) fn with(self, detail: impl Display) -> Problem {
-        Problem { kind: self, detail: detail.to_string(), exception: None }
+        Problem { kind: self, detail: detail.to_string(), exception: None, call: None }
     }
 
     /// Returns the status, the last part of the type, and the title.
@@ -114,6 +118,10 @@ impl ProblemKind {
 }
 
 impl Problem {
+    pub(crate) fn at_call(self, call: Option<usize>) -> Self {
+        Self { call, ..self }
+    }
+
     pub(crate) fn to_json(&self) -> String {
         let (status, name, title) = self.kind.describe();
         let details = Details {
@@ -121,6 +129,7 @@ impl Problem {
             title,
             status,
             detail: &self.detail,
+            call: self.call,
             exception: self.exception.as_deref().map(AsJson),
             errors: self.exception.as_deref().and_then(field_errors).map(AsJson),
         };
@@ -143,6 +152,13 @@ impl Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
+        let TransactionError { call, error, .. } = error.into();
+        Self::of_error(*error).at_call(call)
+    }
+}
+
+impl Problem {
+    fn of_error(error: Error) -> Self {
         let kind = match &error {
             Error::Raised(exception) if field_errors(exception).is_some() => {
                 let detail = if let [Value::Str(text)] = &*exception.args { text } else { "" };

@@ -16,7 +16,7 @@ use crate::connections::HttpPeer;
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
 use crate::request::{header, parameters};
-use crate::sessions::HttpSessions;
+use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{FaultInjection, GatewayConfig, ReplicaFault, objects, openapi, overview, site, watch};
 
@@ -96,6 +96,7 @@ impl Gateway {
             ("GET", ["call", class, method]) => {
                 return self.call(head, None, token_client, (class, method)).await;
             }
+            ("POST", ["transaction"]) => return self.transaction(head, body, token_client).await,
             ("GET", ["watch", class]) => {
                 let [name] = parameters(head, ["name"])?;
                 let class = token_client.classes_with(class).await?.find(class)?.class.clone();
@@ -155,10 +156,7 @@ impl Gateway {
         token_client: &TokenClient,
         class_and_method: (&str, &str),
     ) -> Result<HttpReply, Problem> {
-        let session = match header(head, "Concoord-Session")? {
-            Some(id) => Some(self.sessions.find(id, &token_client.token).await?),
-            None => None,
-        };
+        let session = self.session_of(head, token_client).await?;
         let body = match body {
             Some(body) => Some(token_client.budget.read(body).await?),
             None => None,
@@ -167,6 +165,28 @@ impl Gateway {
         let call = HttpCall::parse(head, body, &classes, class_and_method)?;
         let text = call.run(token_client, session, self.config.timeout).await?;
         Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
+    }
+
+    async fn transaction(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        token_client: &TokenClient,
+    ) -> Result<HttpReply, Problem> {
+        let session = self.session_of(head, token_client).await?;
+        let body = token_client.budget.read(body).await?;
+        let call = HttpCall::parse_transaction(head, body, token_client).await?;
+        let text = call.run(token_client, session, self.config.timeout).await?;
+        Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
+    }
+
+    async fn session_of(
+        &self,
+        head: &Parts,
+        token_client: &TokenClient,
+    ) -> Result<Option<SessionInUse>, Problem> {
+        let Some(id) = header(head, "Concoord-Session")? else { return Ok(None) };
+        self.sessions.find(id, &token_client.token).await.map(Some)
     }
 
     fn faults(&self, token_client: &TokenClient) -> Option<&FaultInjection> {

@@ -72,6 +72,39 @@ def test_call_with_a_key_runs_once_at_two_gateways_at_the_same_time(dev: Dev) ->
     assert reused == "422 key-reused"
 
 
+def test_transaction_with_a_key_runs_once_and_converts_its_arguments(dev: Dev) -> None:
+    issue = {"class": "Invoices", "name": "together", "method": "issue", "args": ["Ada", 1]}
+    wrong = {**issue, "args": {"customer": "Ada", "cents": 0.5}}
+    with contextlib.closing(dev.send("POST", "transaction", {"calls": [issue, wrong]})) as sent:
+        problem = json.load(sent.getresponse())
+    assert (problem["call"], problem["errors"][0]["field"]) == (1, "cents")
+    both = {"calls": [issue, issue]}
+    with dev.gateway() as other:
+        for api in (dev, other):
+            assert api.ask("POST", "transaction", both, Idempotency_Key="t") == {"results": [1, 2]}
+    reused = dev.ask("POST", "transaction", {"calls": [issue]}, Idempotency_Key="t")
+    assert reused == "422 key-reused"
+    remove = {**issue, "method": "__concoordremove__", "args": []}
+    assert dev.ask("POST", "transaction", {"calls": [remove, issue]}) == {"results": [True, 1]}
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"object": "a"}, "400 bad-request"),
+        ({"class": "Queue", "method": "qsize"}, "400 bad-request"),
+        ({"method": "__concoordcode__"}, "404 not-found"),
+        ({"guard": "Lock/free/1"}, "412 fenced"),
+        ({"class": "Invoices", "method": "issue", "args": ["Ada", 1]}, "422 raised"),
+        ({"class": "Map", "method": "put", "args": ["a", 1, True]}, "428 session-required"),
+    ],
+)
+def test_invalid_call_refuses_its_whole_transaction(dev: Dev, changes: dict, problem: str) -> None:
+    add = {"class": "Counter", "name": "refused", "method": "increment"}
+    assert dev.ask("POST", "transaction", {"calls": [add, add | changes]}) == problem
+    assert dev.ask("GET", "call/Counter/get?name=refused") == 0
+
+
 def test_waiting_call_survives_a_disconnection_only_with_a_key(dev: Dev) -> None:
     with contextlib.closing(dev.send("POST", "call/Queue/get?name=q")):
         until(lambda: waiters(dev, "Queue?name=q") == 1)

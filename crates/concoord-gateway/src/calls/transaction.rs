@@ -1,0 +1,104 @@
+//! Turns the body of `POST /v1/transaction` into the call that carries a transaction.
+
+use concoord::{Error, Transaction};
+use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction::Flaw;
+use hyper::http::request::Parts;
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{HttpCall, check_public};
+use crate::problem::{Problem, ProblemKind};
+use crate::query::{CallQuery, ResultForm};
+use crate::request::parameters;
+use crate::tokens::TokenClient;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Body {
+    calls: Vec<InnerCall>,
+}
+
+/// The parts that a single call has in its path, its query and its body.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InnerCall {
+    class: String,
+    method: String,
+    name: Option<String>,
+    args: Option<Json>,
+    guard: Option<String>,
+}
+
+impl HttpCall {
+    /// Parses the request for a transaction.
+    pub(crate) async fn parse_transaction(
+        head: &Parts,
+        (text, memory): (String, OwnedSemaphorePermit),
+        token_client: &TokenClient,
+    ) -> Result<Self, Problem> {
+        let [plain] = parameters(head, ["plain"])?;
+        let form = ResultForm::parse(plain.as_deref())?;
+        let (mut transaction, mut needs_session) = (Transaction::new(), false);
+        for (position, inner) in parse_body(&text)?.into_iter().enumerate() {
+            let added = inner.add_to(&mut transaction, form, token_client).await;
+            needs_session |= added.map_err(|problem| problem.at_call(Some(position)))?;
+        }
+        let (options, method, arguments) = transaction.as_call();
+        let (method, arguments) = (method.into(), arguments.clone());
+        Self {
+            options,
+            method,
+            arguments,
+            form,
+            idempotency_key: None,
+            needs_session,
+            _memory: None,
+        }
+        .of_request(head, Some(memory))
+    }
+}
+
+fn parse_body(text: &str) -> Result<Vec<InnerCall>, Problem> {
+    concoord_json::count_values(text).map_err(|error| ProblemKind::BadRequest.with(error))?;
+    let Body { calls } = serde_json::from_str(text).map_err(|error| {
+        let example = r#"{"calls": [{"class": "Counter", "name": "a", "method": "get"}]}"#;
+        ProblemKind::BadRequest.with(format!("{error}: write a body such as {example}"))
+    })?;
+    if calls.len() > TRANSACTION_CALLS_MAX {
+        return Err(ProblemKind::TooLarge.with(Flaw::TooManyCalls));
+    }
+    Ok(calls)
+}
+
+impl InnerCall {
+    /// Adds this to a transaction. Returns whether it needs a session.
+    async fn add_to(
+        self,
+        transaction: &mut Transaction,
+        form: ResultForm,
+        token_client: &TokenClient,
+    ) -> Result<bool, Problem> {
+        let Self { class, method, name, args, guard } = self;
+        let classes = token_client.classes_with(&class).await?;
+        let interface = classes.find(&class)?;
+        if method != Operation::Remove.method() {
+            check_public(&method)?;
+        }
+        let args = args.as_ref().map(Json::to_string);
+        let query = CallQuery { name, args, guard, form, texts: Vec::new() };
+        let HttpCall { options, arguments, needs_session, .. } =
+            HttpCall::new(&classes, (interface, &method), query, None)?;
+        let object = options.object.unwrap_or_default();
+        let added = match &options.guard {
+            Some(guard) => transaction.call_guarded(guard, &object, &method, &arguments),
+            None => transaction.call(&object, &method, &arguments),
+        };
+        if let Err(Error::Refused(flaw)) = added {
+            return Err(ProblemKind::BadRequest.with(flaw));
+        }
+        Ok(added.map(|()| needs_session)?)
+    }
+}
