@@ -273,3 +273,19 @@ def test_objects_are_found_and_removed_at_version_1(cluster: Mixed) -> None:
     cluster.replace(1, "new")
     cluster.stop(2, signal.SIGKILL)
     check()
+
+
+def test_transaction_is_refused_alike_by_both_releases_at_version_1(cluster: Mixed) -> None:
+    def check() -> None:
+        with concoord.proxy.Counter(cluster.boot, name="together") as counter:
+            refused = pytest.raises(concoord.exception.RefusedError, match=r"needs ConCoord 2\.1")
+            with refused, counter.session.transaction():
+                counter.increment()
+            assert counter.get() == 0
+
+    check()
+    # The leader answers, so let a replica of this build become it.
+    cluster.replace(0, "new")
+    cluster.replace(1, "new")
+    cluster.stop(2, signal.SIGKILL)
+    check()

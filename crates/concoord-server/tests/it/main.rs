@@ -9,3 +9,4 @@ mod embedded_classes;
 mod life_cycle;
 mod local_clients;
 mod site;
+mod transactions;
