@@ -8,7 +8,7 @@ mod loaded_machines;
 mod lost_steps;
 mod quotas;
 mod spellings;
-mod transactions;
+mod undone_calls;
 
 use std::time::Duration;
 

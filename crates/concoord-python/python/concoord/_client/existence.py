@@ -58,7 +58,7 @@ def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
         return cast("bool", client.call(REMOVE))
     # Join a transaction at once, so that a removal without `await` is not lost.
     if (block := open_block()) is not None:
-        return cast("Any", block.join(client, REMOVE, (), {}))
+        return cast("Coroutine[Any, Any, bool]", block.join(client, REMOVE, (), {}))
     from concoord._client.loop_calls import call  # it imports asyncio
 
     return call(client, REMOVE, (), {})
