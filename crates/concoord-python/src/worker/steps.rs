@@ -1,6 +1,6 @@
 //! Runs steps and reads with the Python part of a worker.
 
-mod transaction;
+mod inner_calls;
 
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
