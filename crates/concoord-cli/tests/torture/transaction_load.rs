@@ -77,6 +77,7 @@ pub(crate) const fn number(value: &Value) -> Option<i64> {
 /// How clients send their transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Sending {
+    /// Half of them as a call of a method, and half through [`Client::transaction`].
     Atomically,
     /// Each step is a call of its own. The checkers must detect this.
     OneByOne,
@@ -200,7 +201,8 @@ impl<W: Workload> Shared<W> {
             let request = W::choose(self.started.fetch_add(1, Relaxed), &mut random);
             let start = self.now();
             let result = match sending {
-                Sending::Atomically => caller.call(&W::as_method(&request)),
+                Sending::Atomically if random.chance(50) => caller.call(&W::as_method(&request)),
+                Sending::Atomically => caller.transact(&W::as_steps(&request)),
                 Sending::OneByOne => caller.call_each(&W::as_steps(&request)),
             };
             let end = self.now();
@@ -249,6 +251,14 @@ impl Caller {
     pub(crate) fn call(&self, call: &Call) -> Result<Value, Error> {
         let options = CallOptions { object: Some(self.object(call)), ..CallOptions::default() };
         self.client.call_as(&options, call.method, &call.arguments, self.timeout, &mut || false)
+    }
+
+    fn transact(&self, calls: &[Call]) -> Result<Value, Error> {
+        let mut transaction = concoord::Transaction::new();
+        for call in calls {
+            transaction.call(&self.object(call), call.method, &call.arguments)?;
+        }
+        Ok(Value::List(self.client.transaction(&transaction)?))
     }
 
     fn call_each(&self, calls: &[Call]) -> Result<Value, Error> {
