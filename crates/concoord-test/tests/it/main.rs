@@ -7,7 +7,7 @@
     reason = "a failed test stops and prints its input"
 )]
 
-mod bank_checker;
+mod bank_histories;
 mod checkers;
 mod corpus;
-mod list_checker;
+mod list_histories;
