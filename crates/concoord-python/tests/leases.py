@@ -67,6 +67,16 @@ class Careless:
         return "yes"
 
 
+class Curious:
+    def create(self):
+        pass
+
+    def __concoord_guards__(self, token):
+        uses = [lambda: concoord.get(Lease).look(), concoord.caller, concoord.log_time]
+        uses[token]()
+        return True
+
+
 class Page:
     def __init__(self):
         self.lines = []

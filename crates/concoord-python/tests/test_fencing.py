@@ -9,7 +9,7 @@ import subprocess
 import pytest
 from dev import CONCOORD, Api
 from frames import CallInfo, Fenced, WorkerProcess, read
-from leases import Careless, Lease, Page
+from leases import Careless, Curious, Lease, Page
 from test_stored_objects import continued
 
 import concoord
@@ -173,6 +173,15 @@ def test_local_objects_have_callers_and_guards(monkeypatch) -> None:
         page.guarded_by(objects.get(Careless), 1).read()
     with pytest.raises(RuntimeError, match="LocalObjects"):
         concoord.caller()
+
+
+def test_guard_depends_only_on_its_own_object() -> None:
+    objects = LocalObjects(Curious, Lease, Page)
+    curious = objects.get(Curious)
+    curious.create()
+    for token, function in enumerate(["concoord.get", "concoord.caller", "log_time"]):
+        with pytest.raises(RuntimeError, match=f"^{function} "):
+            objects.get(Page).guarded_by(curious, token).write(token)
 
 
 @pytest.fixture(scope="module")

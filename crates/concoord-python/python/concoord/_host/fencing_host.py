@@ -55,12 +55,11 @@ class FencingHost(StoreHost):
         return due is not None and due <= self._clock
 
     def guards(self, class_name: str, name: str, token: int) -> bool:
-        """Return whether a token of an object is valid, after `begin_step`. This is a read."""
-        called, step = self._changing(), _waits.current().step
-        self._leave()
-        try:
-            instance, _waits.current().name = self._peek((class_name, name)), name
+        """Return whether a token of an object is valid, after `begin_step`.
+
+        The hook may only read its own object. Others could have overdue timers that end the lease.
+        """
+        instance = self._peek((class_name, name))
+        with _waits.separate(name):
+            _waits.current().key = None  # so it has neither timers nor `log_time`
             return self._classes[class_name].guards(instance, token)
-        finally:
-            if called is not None:
-                self._resume(called, step)
