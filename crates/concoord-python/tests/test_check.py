@@ -75,6 +75,7 @@ VARIANTS = [
     ("stored default", "Use None", "def __init__(self, items=[]):\n self.items = items"),
     ("generator method", "plain data", "def _g(_): yield\ndef f(self):\n self.rest = self._g()"),
     ("alias", "@readonly", "@concoord.readonly\ndef f(self):\n x = self.items\n x.sort()"),
+    ("guard", "in a timer", "def __concoord_guards__(self, token):\n return self.items.pop()"),
     ("helper", "@readonly", "def g(self): self.n = 1\n@concoord.readonly\ndef f(self): self.g()"),
 ]
 HARMLESS = [

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio, proxy
 from concoord._host import signatures
+from concoord._host.classes import GUARDS_HOOK
 from concoord._host.state import RESTORE, SNAPSHOT
 from concoord._tools.program import FUNCTIONS
 
@@ -35,6 +36,7 @@ REMEDIES = {
     "shared": "Create the value in __init__, and store it in an attribute of self.",
     "default": "Use None as the default, and create the value in the function.",
     "readonly": "Remove @readonly, or make the change in another method.",
+    "guard": "Make the change in another method, or in a timer.",
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
     "lost": "Use concoord.call_when_lost, which costs other objects nothing.",
@@ -147,6 +149,8 @@ def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:
         marks = map(program.resolve, method.decorator_list)
         if "concoord.readonly" in marks and _changes_self(program, node, {method}):
             yield "readonly", f"{method.name} is marked @readonly, but changes the object"
+        elif method.name == GUARDS_HOOK and _changes_self(program, node, {method}):
+            yield "guard", f"{GUARDS_HOOK} must only read, but changes the object"
 
 
 def _changes_self(program: Program, node: ast.AST, seen: set[ast.AST]) -> bool:
