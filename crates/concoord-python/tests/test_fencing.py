@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 from dev import CONCOORD, Api
@@ -271,17 +274,25 @@ def test_command_guards_a_call(cluster, session) -> None:
     assert concoord.proxy_for(Page)(session=session, name="shell").read() == [1]
 
 
-def test_replicas_repeat_callers_and_tokens_after_a_restart(cluster) -> None:
+def kill_workers(cluster: Cluster) -> None:
+    for pid in (replica._running().pid for replica in cluster.replicas):
+        (worker,) = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        os.kill(int(worker), signal.SIGKILL)
+
+
+@pytest.mark.parametrize("end", [kill_workers, Cluster.restart])
+def test_new_workers_repeat_the_callers_and_tokens_of_an_ended_session(cluster, end) -> None:
+    name = end.__name__
     with contextlib.closing(concoord.Session(cluster.address)) as session:
-        page = concoord.proxy_for(Page)(session=session, name="restart")
-        with Lock(session=session, name="restart"):
-            (holder,) = concoord.holders(Lock(session=session, name="restart"))
+        page = concoord.proxy_for(Page)(session=session, name=name)
+        with Lock(session=session, name=name):
+            (holder,) = concoord.holders(Lock(session=session, name=name))
         caller = page.sign()
         assert caller == page.who() == Caller("", holder.host, holder.program, holder.session)
-        tokens = concoord.proxy_for(Lease)(session=session, name="restart").issue(1000)
-    cluster.restart()
+        tokens = concoord.proxy_for(Lease)(session=session, name=name).issue(1000)
+    end(cluster)
     for replica in cluster.replicas:
         with contextlib.closing(concoord.Session(replica.address)) as session:
-            assert concoord.proxy_for(Page)(session=session, name="restart").read() == [caller]
-            (token,) = concoord.proxy_for(Lease)(session=session, name="restart").issue(1)
+            assert concoord.proxy_for(Page)(session=session, name=name).read() == [caller]
+            (token,) = concoord.proxy_for(Lease)(session=session, name=name).issue(1)
             assert token > tokens[-1]
