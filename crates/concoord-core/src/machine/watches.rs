@@ -172,12 +172,12 @@ impl Watches {
         self.waiting.remove(&(object, call)).is_some()
     }
 
-    /// Returns the number of watchers of that object.
     /// Returns the objects that have watchers.
     pub(super) fn objects(&self) -> impl Iterator<Item = ObjectId> {
         self.watched.keys().copied()
     }
 
+    /// Returns the number of watchers of that object.
     pub(super) fn count(&self, object: ObjectId) -> usize {
         self.watched.get(&object).map_or(0, |watch| watch.watchers.len())
     }
