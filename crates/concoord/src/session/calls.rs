@@ -351,6 +351,10 @@ impl Calls {
         let operation = Operation::of(&new_call.method);
         if let (Some(Operation::Remove), Some(creation)) = (operation, &new_call.creation) {
             creation.set_created(None);
+            // The removal also undoes a creation whose reply is still on its way.
+            for sent in self.sent.values_mut() {
+                sent.creation.take_if(|it| it == creation);
+            }
         }
         // In the log of version 1, a list would also have the objects that are only watched.
         let received =

@@ -30,6 +30,23 @@ fn three() -> Creation {
 }
 
 #[test]
+fn object_is_created_again_if_its_removal_was_sent_before_the_reply_to_its_creation() {
+    let mut harness = Harness::open(&[1]);
+    let (creation, create, remove) =
+        (three(), Operation::Create.method(), Operation::Remove.method());
+    let first = harness.call_created(&creation);
+    harness.session.abandon(harness.now, first);
+    let removal =
+        NewCall { method: remove.into(), creation: Some(creation.clone()), ..NewCall::default() };
+    harness.session.call(harness.now, Ticket(99), removal);
+    assert_eq!(harness.received_methods(), [(2, create.into()), (3, remove.into())]);
+    harness.send(&returned(2));
+    harness.send(&returned(3));
+    harness.call_created(&creation);
+    assert_eq!(harness.received_methods(), [(4, create.into())]);
+}
+
+#[test]
 fn object_is_created_once_in_each_cluster() {
     let mut harness = Harness::open(&[1]);
     let creation = three();
