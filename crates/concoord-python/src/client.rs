@@ -320,6 +320,12 @@ impl Client {
         interface.map(|it| interface::to_python(&it)).map_err(|error| to_exception(py, &error))
     }
 
+    /// Returns the class of a proxy that names none.
+    fn default_class(&self, py: Python<'_>) -> PyResult<String> {
+        check_client_is_allowed(py)?;
+        py.detach(|| self.client.default_class()).map_err(|error| to_exception(py, &error))
+    }
+
     /// Ends the session, for all clients that share it.
     fn close(&self, py: Python<'_>) {
         py.detach(|| self.client.close());

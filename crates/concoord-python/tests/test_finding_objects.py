@@ -197,6 +197,9 @@ def test_removal_ends_waiting_calls_and_obeys_a_guard(session) -> None:
 def test_proxy_without_a_class_means_the_default_class(address: str) -> None:
     with concoord.Proxy(address, name="b") as found, concoord.Proxy(address, name="c") as missing:
         assert (concoord.exists(found), concoord.exists(missing)) == (True, False)
+    # Not the class of the proxy that has opened the session.
+    with contextlib.closing(Map(address)) as owner:
+        assert concoord.exists(concoord.Proxy(name="b", session=owner.session))
 
 
 def test_asyncio_has_the_same(address: str) -> None:

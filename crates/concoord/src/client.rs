@@ -321,6 +321,15 @@ impl Client {
         reply::interface(self.query(Query::Interface, self.options.timeout, &mut || false)?)
     }
 
+    /// Returns the class that an empty name means. A connected client sends nothing for this.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    #[doc(hidden)]
+    pub fn default_class(&self) -> Result<String, Error> {
+        reply::default_class(self.query(Query::Ready, self.options.timeout, &mut || false)?)
+    }
+
     /// Returns the status of the replica that this client is connected to.
     ///
     /// # Errors

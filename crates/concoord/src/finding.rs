@@ -111,7 +111,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub fn exists(&self, ObjectName { class, name }: &ObjectName) -> Result<bool, Error> {
-        let class = if class.is_empty() { &self.status()?.class } else { class };
+        let class = if class.is_empty() { &self.default_class()? } else { class };
         let mut found = Objects { client: self, pages: Pages::new(Search::exact(class, name)) };
         Ok(found.next().transpose()?.is_some())
     }

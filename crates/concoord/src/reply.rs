@@ -87,6 +87,10 @@ pub(crate) fn interface(reply: Reply) -> Result<Interface, Error> {
     if let Reply::Interface(interface) = reply { Ok(interface) } else { Err(mixed_up()) }
 }
 
+pub(crate) fn default_class(reply: Reply) -> Result<String, Error> {
+    if let Reply::Ready(class) = reply { Ok(class) } else { Err(mixed_up()) }
+}
+
 pub(crate) fn status(reply: Reply) -> Result<Status, Error> {
     if let Reply::Status(status) = reply { Ok(*status) } else { Err(mixed_up()) }
 }

@@ -114,8 +114,8 @@ pub(crate) enum Query {
 pub enum Reply {
     /// How a call has ended, and how to release what it acquired.
     Outcome(Outcome, Option<Box<ReleasableCall>>),
-    /// A replica has accepted the client.
-    Ready,
+    /// A replica has accepted the client. The text is the default class.
+    Ready(String),
     /// The methods of the client's class.
     Interface(Interface),
     /// The status of the replica.
@@ -251,7 +251,7 @@ impl Session {
     /// Sends a query.
     pub(crate) fn query(&mut self, now: Duration, ticket: Ticket, query: Query) {
         if matches!((&self.link, query), (Link::Up(_), Query::Ready)) {
-            self.done.push_back((ticket, Ok(Reply::Ready)));
+            self.done.push_back((ticket, Ok(Reply::Ready(self.default_class.clone()))));
             return;
         }
         self.queries.push((ticket, query));

@@ -147,6 +147,8 @@ class Client:
         """Send calls together, for a thread that waits for their results."""
     def interface(self) -> _Interface:
         """Ask the replicas for the interface of the object."""
+    def default_class(self) -> str:
+        """Return the class of a proxy that names none."""
     def close(self) -> None:
         """End the session, for all clients that share it."""
 

@@ -75,7 +75,7 @@ impl Session {
     ) {
         self.other_cluster = None;
         self.link = Link::Up(Connection::new(now, address, replica, leader));
-        self.answer_queries(Query::Ready, &Ok(Reply::Ready));
+        self.answer_queries(Query::Ready, &Ok(Reply::Ready(self.default_class.clone())));
         for (_, query) in self.queries.clone() {
             self.send_query(now, query);
         }

@@ -7,7 +7,8 @@ use concoord_protocol::search::Search;
 
 use super::Client;
 use crate::finding::{Pages, options_for};
-use crate::{Arguments, Error, ObjectName, Value};
+use crate::session::Query;
+use crate::{Arguments, Error, ObjectName, Value, reply};
 
 /// The objects that [`Client::objects`] finds. It reads each page when it is needed, and ends after
 /// an error.
@@ -58,7 +59,11 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn exists(&self, ObjectName { class, name }: &ObjectName) -> Result<bool, Error> {
-        let class = if class.is_empty() { &self.status().await?.class } else { class };
+        let class = if class.is_empty() {
+            &reply::default_class(self.query(Query::Ready).await?)?
+        } else {
+            class
+        };
         let mut found = self.search(Search::exact(class, name), self.options.timeout);
         Ok(found.next().await.transpose()?.is_some())
     }

@@ -28,14 +28,14 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """
     client, class_name = _parts(proxy)
     if isinstance(proxy, Proxy):
-        return bool(list(_search(client, class_name or client.interface()[0])))
+        return bool(list(_search(client, class_name or client.default_class())))
     return _awaited_exists(client, class_name)
 
 
 async def _awaited_exists(client: Client, class_name: str) -> bool:
     import asyncio  # other programs start faster without it
 
-    class_name = class_name or (await asyncio.to_thread(client.interface))[0]
+    class_name = class_name or await asyncio.to_thread(client.default_class)
     return bool([name async for name in _search(client, class_name)])
 
 

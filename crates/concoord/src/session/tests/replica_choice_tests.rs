@@ -63,7 +63,7 @@ fn starting_replica_is_tried_again_soon() {
         assert!(harness.now - before <= Duration::from_millis(50));
     }
     harness.serve(1, &[1]);
-    assert_eq!(harness.results(), [(ready, Ok(Reply::Ready))]);
+    assert!(matches!(harness.results()[..], [(ticket, Ok(Reply::Ready(_)))] if ticket == ready));
 }
 
 #[test]
