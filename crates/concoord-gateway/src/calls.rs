@@ -158,7 +158,7 @@ fn read_only<'a>(interface: &'a Interface, name: &str) -> Result<&'a Method, Pro
             Err(ProblemKind::NotFound.with(format!("{class} has no public method {name:?}")))
         }
         _ => {
-            Err(ProblemKind::NotReadOnly.with(format!("{class}.{name} is not read-only: use POST")))
+            Err(ProblemKind::BadRequest.with(format!("{class}.{name} is not read-only: use POST")))
         }
     }
 }

@@ -7,7 +7,7 @@ use concoord_json::AsJson;
 use concoord_protocol::json_mark::field_errors;
 use concoord_protocol::quota::is_quota_error;
 use hyper::StatusCode;
-use hyper::header::{ALLOW, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use serde::Serialize;
 
 use crate::reply::{self, HttpReply};
@@ -19,7 +19,6 @@ pub(crate) enum ProblemKind {
     MissingRight,
     CrossSite,
     NotFound,
-    NotReadOnly,
     InProgress,
     Cancelled,
     SessionEnded,
@@ -27,7 +26,6 @@ pub(crate) enum ProblemKind {
     Fenced,
     TooLarge,
     UnknownHost,
-    InvalidArguments,
     Raised,
     KeyReused,
     SessionRequired,
@@ -76,7 +74,6 @@ impl ProblemKind {
             Self::MissingRight => (403, "missing-right", "The token lacks a right"),
             Self::CrossSite => (403, "cross-site", "The request comes from another site"),
             Self::NotFound => (404, "not-found", "The path, class or method does not exist"),
-            Self::NotReadOnly => (405, "not-read-only", "The method needs POST"),
             Self::InProgress => (409, "in-progress", "The first attempt has not ended"),
             Self::Cancelled => (409, "cancelled", "The call was cancelled while it waited"),
             Self::SessionEnded => (410, "session-ended", "The session has ended"),
@@ -84,7 +81,6 @@ impl ProblemKind {
             Self::Fenced => (412, "fenced", "The fencing token is no longer valid"),
             Self::TooLarge => (413, "too-large", "The arguments are too large"),
             Self::UnknownHost => (421, "unknown-host", "The host name is not allowed"),
-            Self::InvalidArguments => (422, "invalid-arguments", "The arguments do not fit"),
             Self::Raised => (422, "raised", "The method raised an exception"),
             Self::KeyReused => (422, "key-reused", "Another call has used the idempotency key"),
             Self::SessionRequired => (428, "session-required", "The call needs a session"),
@@ -143,9 +139,6 @@ impl Problem {
         if self.kind == ProblemKind::InvalidToken {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if self.kind == ProblemKind::NotReadOnly {
-            reply.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-        }
         reply
     }
 }
@@ -160,11 +153,6 @@ impl From<Error> for Problem {
 impl Problem {
     fn of_error(error: Error) -> Self {
         let kind = match &error {
-            Error::Raised(exception) if field_errors(exception).is_some() => {
-                let detail = if let [Value::Str(text)] = &*exception.args { text } else { "" };
-                let exception = Some(Box::new(exception.clone()));
-                return Self { exception, ..ProblemKind::InvalidArguments.with(detail) };
-            }
             Error::Raised(exception) => {
                 let kind =
                     if is_quota_error(exception) { ProblemKind::Full } else { ProblemKind::Raised };

@@ -54,11 +54,11 @@ pub fn without_mark(arguments: &[u8]) -> Option<Bytes> {
 /// Returns the fields and messages if this is the worker's refusal of marked arguments.
 #[must_use]
 pub fn field_errors(exception: &Exception) -> Option<&Value> {
-    if (&*exception.module, &*exception.name) != ("concoord", "ArgumentError") {
+    if (&*exception.module, &*exception.name) != ("builtins", "TypeError") {
         return None;
     }
     let attributes = &exception.details.as_ref()?.attributes;
-    attributes.iter().find(|(name, _)| name == "errors").map(|(_, errors)| errors)
+    attributes.iter().find(|(name, _)| name == "invalid_arguments").map(|(_, errors)| errors)
 }
 
 #[cfg(test)]

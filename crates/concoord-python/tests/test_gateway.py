@@ -158,7 +158,7 @@ def test_invalid_request_gets_its_problem(dev: Dev, path: str, body: object, pro
 
 
 def test_get_changes_nothing(dev: Dev) -> None:
-    assert dev.ask("GET", "call/Counter/increment") == "405 not-read-only"
+    assert dev.ask("GET", "call/Counter/increment") == "400 bad-request"
 
 
 def test_watch_ends_in_the_cluster_when_its_client_disconnects(dev: Dev) -> None:

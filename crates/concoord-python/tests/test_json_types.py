@@ -173,9 +173,8 @@ def problem(dev: Dev, method: str, path: str, body: Any = None) -> dict[str, Any
 def refused(dev: Dev, path: str, body: Any, method: str = "POST") -> list[str]:
     """Return the fields that the refusal of a call names."""
     reply = problem(dev, method, f"call/{path}", body)
-    assert (reply.get("status"), reply.get("type")) == (422, "urn:concoord:invalid-arguments"), (
-        reply
-    )
+    assert (reply.get("status"), reply.get("type")) == (422, "urn:concoord:raised"), reply
+    assert reply["exception"]["name"] == "TypeError", "as in release 2.0"
     return [error["field"] for error in reply["errors"]]
 
 
@@ -296,9 +295,8 @@ def test_query_has_the_arguments_of_a_get(dev: Dev) -> None:
     )
     with contextlib.closing(dev.send("GET", "call/Shop/describe")) as connection:
         assert connection.getresponse().headers["Cache-Control"] == "no-store"
-    with contextlib.closing(dev.send("GET", "call/Shop/book")) as connection:
-        response = connection.getresponse()
-        assert (response.status, response.headers["Allow"]) == (405, "POST")
+    assert dev.ask("GET", "call/Shop/book") == "400 bad-request"
+    assert dev.ask("GET", "call/Shop/unknown") == "404 not-found"
 
 
 def test_built_in_objects_have_plain_results_and_arguments_in_the_query(dev: Dev) -> None:

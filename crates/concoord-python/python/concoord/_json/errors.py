@@ -30,18 +30,15 @@ class MismatchError(Exception):
         return MismatchError(*(((key, *path), message) for path, message in self.flaws))
 
 
-class ArgumentError(TypeError):
-    """What the client gets. `json_mark.rs` recognizes this class by its name."""
-
-    __module__ = "concoord"  # users read it
-
-    def __init__(self, flaws: list[tuple[Path, str]]) -> None:
-        """Take a path and a message for each invalid part of the arguments."""
-        self.errors = [
-            {"field": "".join(map(_step, path)).lstrip("."), "message": text[:MESSAGE_CHARS_MAX]}
-            for path, text in flaws[:ERRORS_MAX]
-        ]
-        super().__init__("; ".join(f"{it['field']}: {it['message']}" for it in self.errors))
+def refusal(flaws: list[tuple[Path, str]]) -> TypeError:
+    """Return what the client gets, from a path and a message for each invalid part."""
+    errors = [
+        {"field": "".join(map(_step, path)).lstrip("."), "message": text[:MESSAGE_CHARS_MAX]}
+        for path, text in flaws[:ERRORS_MAX]
+    ]
+    error = TypeError("; ".join(f"{it['field']}: {it['message']}" for it in errors))
+    vars(error)["invalid_arguments"] = errors  # `json_mark.rs` reads it
+    return error
 
 
 def constructed(create: Callable[[], T]) -> T:

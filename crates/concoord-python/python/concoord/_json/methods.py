@@ -12,7 +12,7 @@ from concoord._concoord import JSON_MARK
 from concoord._host.waits import IS_PLAIN
 from concoord._interface import INIT, callables_of, default_of, parameters_of
 from concoord._json.annotations import Shapes, scope_of
-from concoord._json.errors import ArgumentError, MismatchError, Path
+from concoord._json.errors import MismatchError, Path, refusal
 from concoord._json.records import Field, object_schema, read_fields
 from concoord._json.results import plain
 from concoord._json.schemas import TYPES, Schema, type_of
@@ -112,7 +112,7 @@ class JsonMethod:
         flaws += (((name,), "given twice") for name in twice)
         kwargs = read(named, self._others(), {k: v for k, v in kwargs.items() if k not in twice})
         if flaws:
-            raise ArgumentError(flaws)
+            raise refusal(flaws)
         return (*first.values(), *rest.values()), kwargs
 
     def _others(self) -> Shape | None:
