@@ -65,9 +65,14 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
         Value::Instance(it) if matches!(it.kind, InstanceKind::Enum | InstanceKind::ValueEnum) => {
             write(it.values().nth(1).unwrap_or(&Value::None), place, to)
         }
-        // A type such as `HttpUrl`, in a model that a built-in object has stored.
+        // The method may have declared a `tuple`.
+        Value::Instance(it) if it.kind == InstanceKind::NamedTuple => {
+            join(['[', ']'], it.values(), to, |item, to| write(item, place, to))
+        }
+        // A type such as `HttpUrl` or `Path`.
         Value::Instance(it)
-            if it.module.starts_with("pydantic")
+            if (it.module.starts_with("pydantic")
+                || matches!(&*it.module, "pathlib" | "ipaddress"))
                 && let [(name, root)] = it.fields.as_slice()
                 && name == "root" =>
         {

@@ -74,8 +74,8 @@ ACCEPTED: list[tuple[Any, ...]] = [
         {"rows": [], "next": {"rows": ["2026-01-31"], "next": None}},
         "Days(rows=[], next=Days(rows=[datetime.date(2026, 1, 31)], next=None))",
     ),
-    ("point", [1, 2], "Point(x=1.0, y=2.0)", {"x": 1, "y": 2}),
-    ("point", {"x": 1}, "Point(x=1.0, y=0.0)", {"x": 1, "y": 0}),
+    ("point", [1, 2], "Point(x=1.0, y=2.0)"),
+    ("point", {"x": 1}, "Point(x=1.0, y=0.0)", [1, 0]),
     ("session", {"since": "10:00:00", "z": 1}, "{'since': datetime.time(10, 0), 'z': 1}"),
     ("box", {"size": 3, "level": 2}, "Box(_size=3, level=<Level.HIGH: 2>)"),
     (
@@ -305,6 +305,13 @@ def test_built_in_objects_have_plain_results_and_arguments_in_the_query(dev: Dev
     assert dev.ask("GET", "call/Map/get?name=m&key=five") is None
 
 
+def test_named_tuple_is_an_array_in_plain_json(dev: Dev) -> None:
+    point = dev.ask("POST", "call/Types/echo_point", [[1, 2]])
+    assert dev.ask("POST", "call/Types/echo_any?plain", [point]) == [1, 2]
+    dev.ask("POST", "call/Map/put?name=points", [1, point])
+    assert dev.ask("GET", "call/Map/get?name=points&key=1&plain") == [1, 2]
+
+
 def test_parked_call_gets_a_plain_result(dev: Dev) -> None:
     line = {"unitPrice": "1", "count": 1, "checks": 1}
     with contextlib.closing(dev.send("POST", "call/Shop/next_line?name=w&plain")) as connection:
@@ -332,7 +339,7 @@ def test_command_converts_and_python_clients_are_not_checked(
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert call("echo_sequence", '[["1.10"]]').stdout == '[{"$decimal":"1.10"}]\n'
-    assert call("echo_point", "[[1, 2]]", "--plain").stdout == '{"x":1.0,"y":2.0}\n'
+    assert call("echo_point", "[[1, 2]]", "--plain").stdout == "[1.0,2.0]\n"
     assert call("echo_colour", '["red"]', "--plain", "--json").stdout == '{"returned":"red"}\n'
     failed = call("book", '{"entry": {"items": [{"amount": 0.5}]}}', "--class", "Shop")
     assert failed.returncode == 7

@@ -126,10 +126,15 @@ def record(cls: Any, parameters: dict[str, Field], stored: list[tuple[Attribute,
 
     argument = object_schema(parameters, lambda it: it.argument)
     argument["additionalProperties"] = False
-    if is_tuple and parameters:
-        least = len(argument["required"])
-        items = list(argument["properties"].values())
-        array = {"type": "array", "prefixItems": items, "minItems": least, "maxItems": len(items)}
-        argument = {"anyOf": [argument, array]}
     fields = {it.key: Field(shape, is_required=True) for it, shape in stored}
-    return Shape(read, argument, object_schema(fields, lambda it: it.result), (cls,))
+    result = object_schema(fields, lambda it: it.result)
+    if is_tuple:
+        argument, result = {"anyOf": [argument, _as_array(argument)]}, _as_array(result)
+    return Shape(read, argument, result, (cls,))
+
+
+def _as_array(schema: Schema) -> Schema:
+    """Return the schema of an array with the values of an object."""
+    items = list(schema["properties"].values())
+    array = {"type": "array", "minItems": len(schema["required"]), "maxItems": len(items)}
+    return {**array, "prefixItems": items} if items else array

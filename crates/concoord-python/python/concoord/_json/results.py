@@ -10,6 +10,7 @@ import enum
 from typing import Any
 
 from concoord._concoord import encode
+from concoord._host.fields import is_named_tuple
 from concoord._json import models
 from concoord._json.records import attributes_of
 from concoord._json.shape import SINGLE
@@ -42,6 +43,8 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
     cls, data = type(value), value
     if models.is_pydantic(cls):
         data = models.dump(value)
+    elif is_named_tuple(cls):
+        data = [_plain(each, depth + 1, seen) for each in value]
     elif (fields := attributes_of(cls)) is not None:
         present = (it for it in fields if hasattr(value, it.name))
         data = {it.key: _plain(getattr(value, it.name), depth + 1, seen) for it in present}
