@@ -268,10 +268,7 @@ def test_no_name_of_a_client_is_imported(dev: Dev) -> None:
 
 
 def test_model_with_tags_is_validated_too(dev: Dev) -> None:
-    assert (
-        dev.ask("POST", "call/Types/echo_coupons", [[instance("Coupon", percent=101)]])
-        == "422 raised"
-    )
+    assert dev.ask("POST", "call/Shop/add_line", [instance("Line", unitPrice=0)]) == "422 raised"
 
 
 def test_nested_unions_take_no_exponential_time(dev: Dev) -> None:

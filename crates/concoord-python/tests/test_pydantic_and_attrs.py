@@ -162,8 +162,6 @@ def test_generic_model_with_an_argument_that_has_no_name_arrives_as_its_origin(s
         (raw(Item, name="a", count=0), ("greater_than", ("count",))),
         (raw(Order, items=[{"name": ""}]), ("string_too_short", ("items", 0, "name"))),
         (raw(Site, url="ftp://a", key="abc"), ("url_scheme", ("url",))),
-        (raw(Entry, amount=0), ("greater_than", ("amount",))),
-        (raw(Entry, amount=0, more=1), ("greater_than", ("amount",))),
     ],
 )
 def test_method_does_not_run_with_an_invalid_model(shop: Any, value: Any, expected: Any) -> None:
@@ -177,6 +175,13 @@ def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         shop.keep(Order.model_construct(items=[PEN], limit=0))
     assert 'revalidate_instances="never"' in raised.value.__notes__[0]
+
+
+def test_dataclass_of_pydantic_arrives_unchecked_as_in_release_2_0(shop: Any) -> None:
+    entry = Entry(amount=1, memo="a")
+    for amount in [0, "2"]:
+        entry.amount = amount
+        assert vars(shop.echo(entry)[1]) == {"amount": amount, "memo": "<a>", "tags": []}
 
 
 def test_exception_of_attrs_keeps_its_fields(shop: Any) -> None:
@@ -202,8 +207,6 @@ def test_method_does_not_run_with_an_invalid_attrs_instance(shop: Any) -> None:
         (raw(Person, firstName="A"), Person(firstName="A")),
         (raw(Site, url="http://a.b", key="abc"), Site(url="http://a.b", key="abc")),
         (raw(Tags, root=["a"]), Tags(["a"])),
-        (raw(Entry, amount="2"), Entry(amount=2)),
-        (raw(Entry, amount=2), Entry(amount=2)),
         (raw(Parcel, grams=2, _code="x"), Parcel(grams=2, code="x")),
     ],
 )
@@ -351,11 +354,10 @@ def test_validation_error_of_another_object_shares_nothing_with_it(shops: Any) -
 
 def test_local_objects_check_arguments_as_a_cluster_does(shops: Any) -> None:
     shop, *_ = shops
-    entry, parcel = Entry(amount=1), Parcel(grams=1)
-    entry.amount = 0
+    parcel = Parcel(grams=1)
     object.__setattr__(parcel, "grams", 0)
-    for invalid in [Loose([Item.model_construct(name="")]), entry, parcel]:
-        with pytest.raises(ValueError, match=r"at least 1|greater than 0|must be > 0"):
+    for invalid in [Loose([Item.model_construct(name="")]), parcel]:
+        with pytest.raises(ValueError, match=r"at least 1|must be > 0"):
             shop.keep(invalid)
     shop.keep(VALUES)
     assert shop.all() == [VALUES]

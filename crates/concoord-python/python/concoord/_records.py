@@ -116,8 +116,6 @@ def deserialize(
         instance = None
     elif kind != DATACLASS or dataclasses.is_dataclass(cls):
         instance = _instance(cls, kind, dict(fields), dict(others))
-        if is_argument and pydantic_models.is_dataclass(cls) and not is_old_worker():
-            instance = pydantic_models.valid_dataclass(cls, instance, dict(fields + others))
     else:
         instance = _model(cls, dict(fields), dict(others), is_argument=is_argument)
     if instance is not None:
@@ -133,9 +131,6 @@ def check_argument(value: Any) -> None:
     cls: Any = type(value)
     if is_model(cls):
         pydantic_models.check(value)
-    elif pydantic_models.is_dataclass(cls):
-        compared, others = _fields(value)
-        pydantic_models.valid_dataclass(cls, value, dict(compared + others))
     elif attrs_classes.is_attrs(cls):
         attrs_classes.check(value)
 

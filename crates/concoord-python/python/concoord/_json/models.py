@@ -41,7 +41,7 @@ def model(annotation: Any, definitions: Definitions) -> Shape:
 
     def read(data: Any, _: Memo) -> Any:
         if hasattr(type(data), "__pydantic_validator__") and isinstance(data, native):
-            return data  # it came as `$instance`, and was validated when it was decoded
+            return data  # it came as `$instance`
         if hazard is not None:
             message = f"its type contains {hazard}, whose validation depends on the host"
             raise MismatchError(message)

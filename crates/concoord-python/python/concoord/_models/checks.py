@@ -54,8 +54,7 @@ class Hazards(NamedTuple):
 
 def is_checked(cls: Any) -> bool:
     """Return False if the class itself says that its instances must not be validated again."""
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
-    return bool(config.get("revalidate_instances") != "never")
+    return bool(cls.model_config.get("revalidate_instances") != "never")
 
 
 def check(instance: Any, values: Values) -> None:
@@ -124,13 +123,13 @@ class _Checker:
         after: list[Schema] = []
         around: list[Schema] = []
         config: Schema = {}
-        while schema["type"] not in {"model-fields", "dataclass-args"}:
+        while schema["type"] != "model-fields":
             if schema["type"] == "definition-ref":
                 schema = by_reference[schema["schema_ref"]]
                 continue
             if schema["type"] == "function-after":
                 after.append(schema)
-            elif schema["type"] in {"model", "dataclass"}:
+            elif schema["type"] == "model":
                 around, after = after, []
             config, is_root = schema.get("config", config), schema.get("root_model")
             # A class with a schema of its own may have no fields in it.
@@ -138,11 +137,8 @@ class _Checker:
             if is_root:
                 break
         self._is_root = getattr(cls, "__pydantic_root_model__", False)
-        self._unchecked: set[str] = set()
-        if schema["type"] == "dataclass-args":
-            schema, after = self._as_model_fields(schema), []
         fields = {"root": {"schema": schema}} if self._is_root else schema["fields"]
-        declared = getattr(cls, "model_fields", None) or getattr(cls, "__pydantic_fields__", {})
+        declared = cls.model_fields
         self._defaults = {
             name: declared[name].default
             for name, field in fields.items()
@@ -163,7 +159,7 @@ class _Checker:
     def is_exempt(self, name: str, value: Any) -> bool:
         """Return whether pydantic would not have validated this value of a field."""
         default = self._defaults.get(name, self)
-        return name in self._unchecked or (type(default) is type(value) and default == value)
+        return type(default) is type(value) and default == value
 
     def validate(self, instance: Any, values: Values) -> None:
         """Validate the values. The validators of the whole model get the instance."""
@@ -176,16 +172,6 @@ class _Checker:
             )
         finally:
             self._instances.pop()
-
-    def _as_model_fields(self, schema: Schema) -> Schema:
-        stored = [field for field in schema["fields"] if not field.get("init_only")]
-        self._unchecked = {field["name"] for field in stored if not field.get("init", True)}
-        fields = {
-            field["name"]: {"type": "model-field", "schema": field["schema"]}
-            for field in stored
-            if field["name"] not in self._unchecked
-        }
-        return {"type": "model-fields", "fields": fields}
 
     def _derive(self, schema: Schema) -> Schema:
         kind = schema.get("type", "")

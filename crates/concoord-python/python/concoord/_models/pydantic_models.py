@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from typing import Any
 
-from concoord._host.fields import fields_of, is_model
 from concoord._models import BUILT, Attributes, Values, checks, generics
 
 _MISSING = object()
@@ -56,32 +54,6 @@ def check(model: Any) -> None:
         checks.check(model, {**_fields(model), **(model.__pydantic_extra__ or {})})
 
 
-def is_dataclass(cls: type) -> bool:
-    """Return whether pydantic validates a dataclass."""
-    return "__pydantic_validator__" in vars(cls)
-
-
-def valid_dataclass(cls: Any, instance: Any, sent: Values) -> Any:
-    """Return a valid instance for an argument. `instance` is `None` if it has unknown fields.
-
-    Dataclasses of pydantic keep the encoding of release 2.0, without `BUILT`. So their fields count
-    as input only if they fail the check.
-    """
-    if not checks.is_checked(cls):
-        return instance
-    defaults = fields_of(cls) or {}
-    if instance is not None:
-        values = {name: sent[name] for name in defaults if name in sent}
-        for name, default in defaults.items():
-            if name not in sent and default is not None:
-                values[name] = default(instance)
-                object.__setattr__(instance, name, values[name])
-        with contextlib.suppress(sys.modules["pydantic_core"].ValidationError):
-            checks.check(instance, values)
-            return instance
-    return _from_input(cls, sent, is_argument=True)
-
-
 def _fields(model: Any) -> Values:
     stored, fields = vars(model), {}
     for name in type(model).model_fields:
@@ -129,9 +101,6 @@ def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
         raise TypeError(message)
     if getattr(cls, "__pydantic_root_model__", False) and fields.keys() == {"root"}:
         return cls.model_validate(fields["root"])
-    if not is_model(cls):
-        data = _by_alias(cls.__pydantic_fields__, cls.__pydantic_config__, fields)
-        return cls.__pydantic_validator__.validate_python(data, strict=False)
     return cls.model_validate(_by_alias(cls.model_fields, cls.model_config, fields))
 
 
