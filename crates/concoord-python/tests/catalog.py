@@ -106,8 +106,19 @@ class Login(BaseModel):
         return self
 
 
-class Hashed(BaseModel, revalidate_instances="never"):
+class Hashed(BaseModel):
     pin: Annotated[str, Field(max_length=4), AfterValidator(lambda it: f"hash({it})")]
+    digits: Annotated[str, AfterValidator(lambda it: int(it.strip()))] = "0"
+    code: Annotated[str, pydantic.StringConstraints(pattern="^[a-z]*$", to_upper=True)] = ""
+
+
+class Unchecked(BaseModel, revalidate_instances="never"):
+    pin: str = Field(max_length=4)
+
+    @pydantic.model_validator(mode="after")
+    def hash_pin(self) -> Unchecked:
+        self.pin = f"hash({self.pin})"
+        return self
 
 
 with warnings.catch_warnings():

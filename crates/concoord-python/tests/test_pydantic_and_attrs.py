@@ -40,6 +40,7 @@ from catalog import (
     Slot,
     Tags,
     TooHeavyError,
+    Unchecked,
 )
 from dev import CONCOORD
 from frames import WorkerProcess
@@ -66,7 +67,8 @@ VALUES = [
     Person(firstName="Ann", address={"city": "Oslo"}),
     Open(type="a", more=[PEN], copy=1),
     Login(password="abc", roles="a,b", marks=[1], settings='{"a": 1}', token="YQ=="),
-    Hashed(pin="1234"),
+    Hashed(pin="1234", digits=" 7", code="a"),
+    Unchecked(pin="1234"),
     Old(low=1, high=[2]),
     Site(url="https://example.org/a", key="abc", quota="1KiB", size="l", pet=Dog()),
     pydantic.SecretBytes(b"a"),
@@ -151,12 +153,12 @@ def test_generic_model_with_an_argument_that_has_no_name_arrives_as_its_origin(s
         (Item.model_construct(), ("missing", ("name",))),
         ([{"a": PEN.model_copy(update={"name": ""})}], ("string_too_short", ("name",))),
         (Order.model_construct(items=[{"name": "a"}]), ("is_instance_of", ("items", 0))),
-        (Order.model_construct(items=[PEN], limit=0), ("value_error", ())),
+        (Order.model_construct(parent={}), ("is_instance_of", ("parent",))),
         (Page[int].model_construct(items=["a"]), ("int_type", ("items", 0))),
         (Tags.model_construct(["too long"]), ("string_too_long", (0,))),
-        (Login.model_construct(password="a", roles=[]), ("string_too_short", ("password",))),
-        (Old.model_construct(low=3, high=[2]), ("value_error", ())),
-        (Even.model_construct(number=1), ("odd", ("number",))),
+        (Login.model_construct(password="a", roles="a"), ("list_type", ("roles",))),
+        (Old.model_construct(low="3", high=[2]), ("int_type", ("low",))),
+        (raw(Even, number=1), ("odd", ("number",))),
         (built(Closed, name="a", more=1), ("extra_forbidden", ("more",))),
         (built(Plugin, target="this"), ("callable_type", ("target",))),
         (raw(Item, name="a", count=0), ("greater_than", ("count",))),
@@ -173,7 +175,7 @@ def test_method_does_not_run_with_an_invalid_model(shop: Any, value: Any, expect
 
 def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
-        shop.keep(Order.model_construct(items=[PEN], limit=0))
+        shop.keep(Item.model_construct(name=""))
     assert 'revalidate_instances="never"' in raised.value.__notes__[0]
 
 

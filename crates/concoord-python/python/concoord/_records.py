@@ -6,8 +6,8 @@ anything. A worker looks only among the modules that its hosted modules have imp
 is created without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a
 stand-in (`standin.py`).
 
-`_models` has the part for pydantic and attrs, whose validators do run. Release 2.0 lacks it, and so
-does a worker of cluster version 1.
+`_models` has the part for pydantic and attrs, whose validators may run. Release 2.0 lacks it, and
+so does a worker of cluster version 1.
 """
 
 from __future__ import annotations

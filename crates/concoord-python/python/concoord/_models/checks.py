@@ -4,18 +4,19 @@ The validator of the class can't do that. It expects input, so it may refuse its
 validator that splits a text gets a list. This module derives another one from the core schema:
 
 - Types and constraints stay, and are strict.
-- Validators with the mode `after` run on a copy, and their results are dropped.
-- Those with the modes `before`, `wrap` and `plain` convert input, and are left out.
+- Validators of the user are left out. They may refuse their own output, or depend on the host.
+- A value that such a validator has returned may be anything: the constraints describe its input.
 - A nested model only needs the right class. It was checked when it was created.
 """
 
 from __future__ import annotations
 
-import copy
 import functools
 import operator
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._models import generics
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -35,8 +36,8 @@ _ONLY_FOR_INPUT = frozenset({"validation_alias", "on_error", "now_op", "serializ
 """`now_op` is among them, since a date does not stay in the future."""
 
 _ADVICE = (
-    "ConCoord checks each model in the arguments of a call. If the validators of this one turn "
-    'valid input into invalid fields, give its class revalidate_instances="never"'
+    "ConCoord checks the fields of each model in the arguments of a call. If this class changes "
+    'its fields after their validation, give it revalidate_instances="never"'
 )
 
 _IMPORTS = "import_string"
@@ -57,19 +58,12 @@ def is_checked(cls: Any) -> bool:
     return bool(cls.model_config.get("revalidate_instances") != "never")
 
 
-def check(instance: Any, values: Values) -> None:
-    """Raise `ValidationError` if the instance, which has these fields and extras, is invalid."""
-    cls: Any = type(instance)
-    checker = _checker(cls)
-    # Pydantic does not validate defaults, and `name: str = None` is common.
-    values = {name: it for name, it in values.items() if not checker.is_exempt(name, it)}
-    if checker.runs_user_code:
-        instance, values = copy.deepcopy((instance, values))
+def check(cls: type, values: Values) -> None:
+    """Raise `ValidationError` if these fields and extras are invalid for a model."""
     try:
-        checker.validate(instance, values)
+        _checker(cls).validate(values)
     except sys.modules["pydantic_core"].ValidationError as error:
-        if checker.runs_user_code:
-            vars(error)["__notes__"] = [_ADVICE]
+        vars(error)["__notes__"] = [_ADVICE]
         raise
 
 
@@ -112,115 +106,85 @@ class _Checker:
     """The derived validator of a class."""
 
     def __init__(self, cls: Any) -> None:
-        self.runs_user_code = False
-        self._instances: list[Any] = []
         schema, definitions = core_schema(cls), []
         if schema["type"] == "definitions":
             schema, definitions = schema["schema"], schema["definitions"]
         by_reference = {each["ref"]: each for each in definitions}
-        # A `model_validator` is around the schema of the class, and gets the instance. A
-        # `root_validator` is inside of it, and gets the fields.
-        after: list[Schema] = []
-        around: list[Schema] = []
         config: Schema = {}
         while schema["type"] != "model-fields":
             if schema["type"] == "definition-ref":
                 schema = by_reference[schema["schema_ref"]]
                 continue
-            if schema["type"] == "function-after":
-                after.append(schema)
-            elif schema["type"] == "model":
-                around, after = after, []
             config, is_root = schema.get("config", config), schema.get("root_model")
             # A class with a schema of its own may have no fields in it.
             schema = schema.get("schema", {"type": "model-fields", "fields": {}})
             if is_root:
                 break
-        self._is_root = getattr(cls, "__pydantic_root_model__", False)
+        self._is_root = cls.__pydantic_root_model__
         fields = {"root": {"schema": schema}} if self._is_root else schema["fields"]
-        declared = cls.model_fields
         self._defaults = {
-            name: declared[name].default
+            name: cls.model_fields[name].default
             for name, field in fields.items()
-            if name in declared and (self._is_root or _has_default(field["schema"]))
+            if name in cls.model_fields and (self._is_root or _has_default(field["schema"]))
         }
-        whole = self._derive(schema)
-        for each in reversed(after):
-            whole = self._derive_function({**each, "schema": whole})
-        whole = _after(lambda _: self._instances[-1], whole)
-        for each in reversed(around):
-            whole = self._derive_function({**each, "schema": whole})
-        derived = [{**self._derive(each), "ref": each["ref"]} for each in definitions]
+        derived = [{**_derive(each), "ref": each["ref"]} for each in definitions]
         self._validator = sys.modules["pydantic_core"].SchemaValidator(
-            {"type": "definitions", "schema": whole, "definitions": derived},
+            {"type": "definitions", "schema": _derive(schema), "definitions": derived},
             {**config, "validate_default": False},
         )
 
-    def is_exempt(self, name: str, value: Any) -> bool:
-        """Return whether pydantic would not have validated this value of a field."""
+    def validate(self, values: Values) -> None:
+        """Validate the values, except for defaults, such as that of `name: str = None`."""
+        values = {name: it for name, it in values.items() if not self._is_default(name, it)}
+        if not self._is_root:
+            self._validator.validate_python(values, strict=True)
+        elif values:
+            self._validator.validate_python(values["root"], strict=True)
+
+    def _is_default(self, name: str, value: Any) -> bool:
         default = self._defaults.get(name, self)
         return type(default) is type(value) and default == value
-
-    def validate(self, instance: Any, values: Values) -> None:
-        """Validate the values. The validators of the whole model get the instance."""
-        if self._is_root and not values:
-            return
-        self._instances.append(instance)
-        try:
-            self._validator.validate_python(
-                values["root"] if self._is_root else values, strict=True
-            )
-        finally:
-            self._instances.pop()
-
-    def _derive(self, schema: Schema) -> Schema:
-        kind = schema.get("type", "")
-        if kind in {"model", "dataclass"}:
-            generic = getattr(schema["cls"], "__pydantic_generic_metadata__", {}).get("origin")
-            return {"type": "is-instance", "cls": generic or schema["cls"]}
-        derived = {
-            key: _map(self._derive, key, value) if key in _CHILDREN else value
-            for key, value in schema.items()
-            if key not in _ONLY_FOR_INPUT
-        }
-        if kind == "json":
-            return dict(derived.get("schema", {"type": "any"}))
-        if kind == "default":
-            return {**derived, "validate_default": False}
-        return self._derive_function(derived) if kind.startswith("function-") else derived
-
-    def _derive_function(self, schema: Schema) -> Schema:
-        """Return what takes the place of a function, whose inner schema is derived already."""
-        kind, function = schema["type"], _function(schema)
-        inner: Schema = schema.get("schema", {"type": "any"})
-        if hasattr(getattr(function, "__self__", None), "encoder") and _is_own(function):
-            # Such as `Base64Str`, whose value is decoded.
-            return {"type": "str"} if function.__name__ == "decode_str" else inner
-        if kind == "function-before":
-            return inner
-        if _is_own(function):
-            if inner["type"] == "enum" and kind == "function-after" and _takes_value(function):
-                return {"type": "literal", "expected": [it.value for it in inner["members"]]}
-            imports = getattr(function, "__name__", None) == _IMPORTS
-            return {"type": "callable"} if imports else schema
-        if kind != "function-after":
-            return inner
-        self.runs_user_code = True
-        validator = schema["function"]["function"]
-
-        def keep(value: Any, *info: Any) -> Any:
-            validator(value, *info)
-            return value
-
-        return {**schema, "function": {**schema["function"], "function": keep}}
 
 
 _checker = functools.lru_cache(maxsize=1024)(_Checker)
 
 
-def _after(function: Callable[[Any], Any], inner: Schema) -> Schema:
-    described = {"type": "no-info", "function": function}
-    return {"type": "function-after", "function": described, "schema": inner}
+def _derive(schema: Schema) -> Schema:
+    kind = schema.get("type", "")
+    if kind in {"model", "dataclass"}:
+        return {"type": "is-instance", "cls": generics.origin(schema["cls"])}
+    derived = {
+        key: _map(_derive, key, value) if key in _CHILDREN else value
+        for key, value in schema.items()
+        if key not in _ONLY_FOR_INPUT
+    }
+    if derived.get("to_upper") or derived.get("to_lower"):
+        derived.pop("pattern", None)  # it describes the input
+    if kind == "json":
+        return dict(derived.get("schema", {"type": "any"}))
+    if kind == "default":
+        # The result is dropped, so a factory need not run.
+        return {"type": "default", "schema": derived["schema"], "default": None}
+    return _derive_function(derived) if kind.startswith("function-") else derived
+
+
+def _derive_function(schema: Schema) -> Schema:
+    """Return what takes the place of a function, whose inner schema is derived already."""
+    kind, function = schema["type"], _function(schema)
+    inner: Schema = schema.get("schema", {"type": "any"})
+    if not _is_own(function):
+        # A `model_validator` returns an instance of its class.
+        keeps_type = kind == "function-before" or inner["type"] == "is-instance"
+        return inner if keeps_type else {"type": "any"}
+    name = getattr(function, "__name__", None)
+    if hasattr(getattr(function, "__self__", None), "encoder"):
+        # Such as `Base64Str`, whose value is decoded.
+        return {"type": "str"} if name == "decode_str" else inner
+    if kind == "function-before" or name in _READ_FILES:
+        return inner
+    if inner["type"] == "enum" and kind == "function-after" and _takes_value(function):
+        return {"type": "literal", "expected": [it.value for it in inner["members"]]}
+    return {"type": "callable"} if name == _IMPORTS else schema
 
 
 def _has_default(schema: Schema) -> bool:

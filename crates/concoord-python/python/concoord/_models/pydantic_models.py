@@ -43,7 +43,7 @@ def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> An
     if not cls.__pydantic_root_model__ or cls.__private_attributes__:
         object.__setattr__(model, "__pydantic_private__", _private(cls, others))
     if is_argument and checks.is_checked(cls):
-        checks.check(model, {**values, **extra})
+        checks.check(cls, {**values, **extra})
     fits = len(values) == len(declared) and not (extra and policy == "forbid")
     return model if fits else None
 
@@ -51,7 +51,7 @@ def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> An
 def check(model: Any) -> None:
     """Raise `ValidationError` if a worker would refuse a model as an argument."""
     if checks.is_checked(type(model)):
-        checks.check(model, {**_fields(model), **(model.__pydantic_extra__ or {})})
+        checks.check(type(model), {**_fields(model), **(model.__pydantic_extra__ or {})})
 
 
 def _fields(model: Any) -> Values:
