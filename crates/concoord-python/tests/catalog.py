@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime  # noqa: TC003 - pydantic reads the annotations
 import enum
 import functools
+import ipaddress  # noqa: TC003
+import pathlib  # noqa: TC003
 import random
 import uuid
 import warnings
@@ -159,6 +161,13 @@ class Site(BaseModel):
     quota: pydantic.ByteSize = 0
     size: Size = Size.SMALL
     pet: Cat | Dog = Field(Cat(), discriminator="kind")
+
+
+class Mount(BaseModel):
+    folder: pathlib.Path
+    key: pydantic.FilePath | None = None
+    host: pydantic.IPvAnyAddress
+    peers: list[ipaddress.IPv4Network] = []
 
 
 class Plugin(BaseModel):

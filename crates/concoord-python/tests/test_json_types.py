@@ -309,6 +309,13 @@ def test_named_tuple_is_an_array_in_plain_json(dev: Dev) -> None:
     assert dev.ask("GET", "call/Map/get?name=points&key=1&plain") == [1, 2]
 
 
+def test_path_is_a_text_in_plain_json(dev: Dev) -> None:
+    path = instance("PosixPath", root="/srv")
+    path["$instance"]["module"] = "pathlib"
+    assert dev.ask("POST", "call/Types/show_any", [path]) == "PosixPath('/srv')"
+    assert dev.ask("POST", "call/Types/echo_any?plain", [path]) == "/srv"
+
+
 def test_parked_call_gets_a_plain_result(dev: Dev) -> None:
     line = {"unitPrice": "1", "count": 1, "checks": 1}
     with contextlib.closing(dev.send("POST", "call/Shop/next_line?name=w&plain")) as connection:

@@ -26,6 +26,7 @@ from catalog import (
     Login,
     Loose,
     Meeting,
+    Mount,
     Old,
     Open,
     Order,
@@ -72,6 +73,8 @@ VALUES = [
     Old(low=1, high=[2]),
     Site(url="https://example.org/a", key="abc", quota="1KiB", size="l", pet=Dog()),
     pydantic.SecretBytes(b"a"),
+    Mount(folder="/srv", host="::1", peers=["10.0.0.0/8"]),
+    pathlib.PurePosixPath("a/b"),
     Entry(amount=1, memo="a"),
     Parcel(grams=2, code="x", note="soon"),
     {Slot(9)},
@@ -225,6 +228,13 @@ def test_input_is_refused_if_its_validation_depends_on_the_host(shop: Any) -> No
     assert shop.echo(Meeting(at=tomorrow))[1].at == tomorrow
 
 
+def test_check_looks_for_no_file(shop: Any, tmp_path: pathlib.Path) -> None:
+    (tmp_path / "key").touch()
+    mount = Mount(folder="/srv", key=tmp_path / "key", host="::1")
+    mount.key.unlink()
+    assert shop.echo(mount)[1] == mount
+
+
 def test_class_may_have_a_field_more_or_less_than_that_of_the_sender(shop: Any) -> None:
     _, back = shop.echo(built(Item, name="a", color="red"))
     assert (back, back.model_fields_set) == (Item(name="a"), {"name"})
@@ -236,8 +246,8 @@ def test_class_may_have_a_field_more_or_less_than_that_of_the_sender(shop: Any) 
 
 
 def test_field_without_an_encoding_is_named(shop: Any) -> None:
-    with pytest.raises(TypeError, match="attribute 'items', item 0: cannot encode pathlib"):
-        shop.echo(Page(items=[pathlib.Path()]))
+    with pytest.raises(TypeError, match=r"attribute 'items', item 0: cannot encode .*range"):
+        shop.echo(Page(items=[range(1)]))
 
 
 def test_built_in_objects_store_models(cluster: Cluster) -> None:
@@ -416,7 +426,7 @@ def test_predicate_agrees_with_the_encoder() -> None:
     for value in [*VALUES, None, 1j, Size.SMALL, KeyError(), datetime.date.min, bytearray()]:
         assert _records.can_encode(type(value))
         encode(copy.copy(value))
-    for value in [object(), collections.OrderedDict(), pathlib.Path(), Numbers(), range(1)]:
+    for value in [object(), collections.OrderedDict(), Numbers(), range(1)]:
         assert not _records.can_encode(type(value))
         with pytest.raises(TypeError, match="cannot encode"):
             encode(value)

@@ -111,7 +111,7 @@ def deserialize(
     is_argument: bool = False,
 ) -> Any:
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
-    cls = _find(module, name)
+    cls = field_types.standard_class(module, name) or _find(module, name)
     if cls is None:
         instance = None
     elif kind != DATACLASS or dataclasses.is_dataclass(cls):
@@ -201,7 +201,7 @@ def _serialize_model(value: Any) -> Parts:
     else:
         fields, others = [(field_types.ROOT, field_types.root(value))], []
     named = generics.origin(cls)
-    name = module_name(named), named.__qualname__
+    name = field_types.standard_module(cls) or module_name(named), named.__qualname__
     return DATACLASS, cls.__hash__ is not None, ordered, *name, fields, others
 
 
