@@ -126,6 +126,16 @@ class Coupon:
     percent: Annotated[int, pydantic.Field(le=100)]
 
 
+class And(pydantic.BaseModel):
+    op: Literal["and"] = "and"
+    slow: And | Or | None = None
+    fast: Annotated[And | Or, pydantic.Field(discriminator="op")] | None = None
+
+
+class Or(And):
+    op: Literal["or"] = "or"
+
+
 class Plugin(pydantic.BaseModel):
     module: pydantic.ImportString
 
@@ -214,6 +224,8 @@ class Shop:
         return repr((first, days, prices))
 
     def install(self, plugin: Plugin = None, module: pydantic.ImportString[Any] = None) -> None: ...
+
+    def search(self, filters: list[And]) -> None: ...
 
     def untyped(self, value, limit: int = None):  # noqa: RUF013
         return repr((value, limit))

@@ -278,6 +278,24 @@ def test_nested_unions_take_no_exponential_time(dev: Dev) -> None:
     assert refused(dev, "Types/echo_chain", [value]) == ["value" + ".next" * 90]
 
 
+def test_input_that_would_stall_pydantic_is_refused(dev: Dev) -> None:
+    def nested(field: str, depth: int) -> Any:
+        return {"op": "and", field: nested(field, depth - 1) if depth else None}
+
+    assert dev.ask("POST", "call/Shop/search", [[nested("slow", 8), nested("fast", 80)]]) is None
+    # The limit is for the whole call.
+    assert refused(dev, "Shop/search", [[nested("slow", 15), nested("slow", 16)]]) == ["filters[1]"]
+    for line in [
+        {"unitPrice": 1, "count": {"$decimal": "1e999999999"}},
+        {"unitPrice": {"$int": "0x" + "f" * 5000}},
+    ]:
+        assert refused(dev, "Shop/add_line", [line]) == ["line"]
+        assert (
+            "4300 digits"
+            in problem(dev, "POST", "call/Shop/add_line", [instance("Line", **line)])["detail"]
+        )
+
+
 def test_query_has_the_arguments_of_a_get(dev: Dev) -> None:
     assert dev.ask("GET", "call/Shop/find?name=s&arg.name=1&note=2&limit=3") == "('1', '2', 3)"
     assert (

@@ -76,7 +76,7 @@ def hazards(cls: Any) -> Hazards:
 def hazards_in(whole: Schema) -> Hazards:
     """Return what speaks against validating input with a core schema."""
     anywhere = on_replicas = None
-    for schema in _all(whole):
+    for schema in all_in(whole):
         function = _function(schema)
         name = getattr(function, "__name__", None) if _is_own(function) else None
         bases = getattr(schema.get("cls"), "__mro__", ())
@@ -222,7 +222,7 @@ def _map(convert: Callable[[Schema], Any], key: str, value: Any) -> Any:
     return convert(value)
 
 
-def _all(schema: Schema) -> Iterator[Schema]:
+def all_in(schema: Schema) -> Iterator[Schema]:
     """Yield a schema and all that it contains."""
     pending = [schema]
     while pending:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from typing import Any
 
 from concoord._models import BUILT, Attributes, Values, checks, generics
+from concoord._models.effort import Effort
 
 _MISSING = object()
 
@@ -99,9 +101,17 @@ def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
             "another type, or create the instance in a Python client"
         )
         raise TypeError(message)
-    if getattr(cls, "__pydantic_root_model__", False) and fields.keys() == {"root"}:
-        return cls.model_validate(fields["root"])
-    return cls.model_validate(_by_alias(cls.model_fields, cls.model_config, fields))
+    if cls.__pydantic_root_model__ and fields.keys() == {"root"}:
+        data = fields["root"]
+    else:
+        data = _by_alias(cls.model_fields, cls.model_config, fields)
+    _effort(cls).count(data)
+    return cls.model_validate(data)
+
+
+@functools.lru_cache(maxsize=1024)
+def _effort(cls: type) -> Effort:
+    return Effort(checks.core_schema(cls))
 
 
 def _by_alias(declared: Values, config: Values, fields: Values) -> Values:
