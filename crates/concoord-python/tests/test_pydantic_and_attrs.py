@@ -82,6 +82,10 @@ VALUES = [
 ]
 
 
+class Shown(Even, hide_input_in_errors=False):
+    """Its errors contain their input."""
+
+
 def raw(cls: type, others: dict[str, Any] | None = None, /, **fields: Any) -> standin.Record:
     """Return what a client in another language sends."""
     origin = standin.Origin(standin.DATACLASS, False, False, cls.__module__, cls.__name__)
@@ -272,7 +276,7 @@ def test_built_in_objects_store_models(cluster: Cluster) -> None:
         lambda: Order(items=[{"name": "", "count": "x"}, {}], at=[]),
         lambda: Order(items=[PEN], limit=0),
         lambda: Order.model_validate_json("[]"),
-        lambda: Even(number=3),
+        lambda: Shown(number=3),
         lambda: Site(url="a", key=""),
     ],
 )
@@ -287,10 +291,21 @@ def test_validation_error_keeps_its_errors(fail: Any) -> None:
 
 
 def test_validation_error_replaces_input_that_cannot_be_sent() -> None:
-    for value, expected in [(object(), "<object>"), ([0.5] * 9999, "[cut: a large list]")]:
+    for value, expected in [
+        ([object()], "[<object object>]"),
+        ([0.5] * 9999, "[cut: a large list]"),
+    ]:
         with pytest.raises(pydantic.ValidationError) as raised:
-            Even(number=value)
+            Shown(number=value)
+        assert b"0x" not in encode(raised.value), "an address differs between replicas"
         assert decode(encode(raised.value)).errors()[0]["input"] == expected
+
+
+def test_validation_error_sends_no_hidden_input() -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        Even(number="secret")
+    assert b"secret" not in encode(raised.value)
+    assert "input_value" not in str(decode(encode(raised.value)))
 
 
 def test_client_catches_the_validation_error_of_a_method(shop: Any) -> None:

@@ -7,6 +7,7 @@ the method of that name returns. So programs without pydantic get the errors as 
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +22,12 @@ NAME = "pydantic_core._pydantic_core", "ValidationError"
 INPUT_BYTES_MAX = 16 << 10
 """Limit for the input of one error. Each missing field repeats the input of the whole model."""
 
+_ADDRESS = re.compile(r" at 0x[0-9a-f]+")
+"""The default `repr` contains an address, which differs between replicas."""
+
+_INPUT = re.compile(r", input_value=.{0,200}?(?=, input_type=)")
+"""Pydantic shortens the input in a message, and may leave a part of an address."""
+
 
 def is_validation_error(error: BaseException) -> bool:
     """Return whether an exception is pydantic's `ValidationError`."""
@@ -32,13 +39,16 @@ def parts(error: Any) -> tuple[tuple[str], Attributes]:
     attributes = described(error)
     sendable: dict[int, tuple[Any, Any]] = {}
     for line in attributes["errors"]:
-        value = line["input"]
+        value = None if "hide_input" in attributes else line["input"]
         if id(value) not in sendable:
             sendable[id(value)] = value, _sendable(value)
         line["input"] = sendable[id(value)][1]
         if "ctx" in line:
             line["ctx"] = {name: _sendable(each) for name, each in line["ctx"].items()}
-    return (str(error),), list(attributes.items())
+    message = str(error)
+    if any(value is not sent for value, sent in sendable.values()):
+        message = _INPUT.sub("", message)
+    return (message,), list(attributes.items())
 
 
 def described(error: Any) -> Values:
@@ -90,7 +100,4 @@ def _sendable(value: Any) -> Any:
     try:
         return value if len(encode(value)) <= INPUT_BYTES_MAX else _traceback.cut(value)
     except (TypeError, ValueError):
-        # The default `repr` contains an address, which differs between replicas.
-        cls: Any = type(value)
-        has_repr = cls.__repr__ is not object.__repr__
-        return repr(value)[:INPUT_BYTES_MAX] if has_repr else f"<{cls.__qualname__}>"
+        return _ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]
