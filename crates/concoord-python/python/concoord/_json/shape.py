@@ -76,6 +76,13 @@ def _text(cls: type, what: str, form: str, parse: Callable[[str], Any]) -> Shape
     return _single(cls, what, {"type": "string", "format": form}, string=parse)
 
 
+def _int(number: float) -> int:
+    """Return the int that equals a float. A large float has lost digits of its text."""
+    if abs(number) >= 2**53:
+        raise ValueError(number)
+    return int(number)
+
+
 def _float(number: int) -> float:
     """Return the float that equals an int, or else the int, which Python accepts in its place."""
     return float(number) if abs(number) <= 2**53 else number
@@ -103,7 +110,9 @@ def _duration(text: str) -> datetime.timedelta:
 
 def _decimal(value: str | float) -> decimal.Decimal:
     number = decimal.Decimal(str(value))
-    if not number.is_finite():
+    # A float keeps 15 digits of its text. With more, it may be another number than was sent.
+    is_rounded = isinstance(value, float) and float(f"{value:.15g}") != value
+    if is_rounded or not number.is_finite():
         raise ValueError(value)
     return number
 
@@ -123,7 +132,7 @@ _BYTES = _single(
 SINGLE: dict[type, Shape] = {
     type(None): _single(type(None), "null", {"type": "null"}),
     bool: _single(bool, "a boolean", {"type": "boolean"}),
-    int: _single(int, "an integer", {"type": "integer"}, integer=int),
+    int: _single(int, "an integer", {"type": "integer"}, integer=_int),
     float: _single(float, "a number", {"type": "number"}, integer=_float)._replace(
         native=(float, int)
     ),
