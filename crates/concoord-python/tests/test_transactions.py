@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import itertools
 import json
+import os
 import random
 import subprocess
 import threading
@@ -226,6 +228,29 @@ def test_call_that_cannot_join_raises_and_does_not_run(cluster, session) -> None
     with pytest.raises(TransactionError, match="a batch"), counter.batch():
         transact(session, counter.increment)
     assert (counter.get(), lock.locked()) == (0, False)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_calls_of_a_process_that_is_forked_in_the_block_run_alone(session) -> None:
+    counter = Counter(session=session, name="forked")
+    with session.transaction() as t:
+        counter.add_and_get(10)
+        if not (child := os.fork()):
+            try:
+                counter.increment()
+                # It must not send the calls of its parent.
+                t.__exit__(None)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+    assert t.results == [11]
+
+
+def test_block_that_ends_in_another_context_raises(session) -> None:
+    # As FastAPI runs a dependency with `yield`. The calls between the two have not joined.
+    t = contextvars.copy_context().run(session.transaction().__enter__)
+    with pytest.raises(TransactionError, match="have run alone"):
+        t.__exit__(None)
 
 
 def test_calls_of_other_threads_do_not_join(session) -> None:

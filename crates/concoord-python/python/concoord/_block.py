@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import abc
 import contextvars
+import os
 import sys
 import threading
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -30,6 +31,9 @@ _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transacti
 
 inherited_block = _block.get
 """Returns the block of this context, which may have ended. `src/transaction.rs` calls it."""
+
+# A forked process would lose the calls that it adds, or send those of its parent again.
+os.register_at_fork(after_in_child=lambda: _block.set(None))
 
 
 def open_block() -> Block | None:
@@ -114,7 +118,7 @@ class Block(abc.ABC):
 
     def __exit__(self, kind: object = None, *_: object) -> None:
         """Run the calls, and raise the first exception. Drop them if the block raised."""
-        calls = self._end_block()
+        calls = self._end_block(kind)
         if kind is None:
             try:
                 ended = self._run(calls) if calls else []
@@ -144,11 +148,17 @@ class Block(abc.ABC):
         self._described.append((position, target, method))
         return Placeholder(position or 0)
 
-    def _end_block(self) -> list[Any]:
-        self._owner = None
+    def _end_block(self, kind: object) -> list[Any]:
+        """Return the calls. `kind` is the class of the exception that ends the block, if any."""
+        calls, self._calls, self._owner = self._calls, [], None
         if _block.get() is self:
             _block.set(None)
-        calls, self._calls = self._calls, []
+        elif kind is None:
+            message = (
+                "a transaction must end in the thread, task and process that began it. It was not "
+                "sent, and calls that were made elsewhere have run alone"
+            )
+            raise TransactionError(message)
         return calls
 
     def _finish(self, ended: list[Any] | FailedCall) -> None:

@@ -69,7 +69,7 @@ class Transaction(Block):
         # Programs without asyncio must not pay for its import.
         from concoord._client.loop_calls import call
 
-        calls = tuple(self._end_block())
+        calls = tuple(self._end_block(kind))
         if kind is None:
             try:
                 ended = await call(self._client, TRANSACTION, calls, {}) if calls else []
