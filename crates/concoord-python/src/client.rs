@@ -12,7 +12,8 @@ use concoord::{
 };
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
-use concoord_protocol::transaction::{Flaw, argument, check_call, failed_call};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction::{argument, check_call, failed_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
@@ -135,34 +136,22 @@ impl Client {
         Arc::ptr_eq(self.shared(), other.shared())
     }
 
-    /// Whether the class is hosted; `None` if only the replicas know that.
-    #[getter]
-    fn is_hosted(&self, py: Python<'_>) -> PyResult<Option<bool>> {
-        if self.declaration().is_some() {
-            return Ok(Some(false));
-        }
-        let Some(proxy) = &self.proxy else { return Ok(None) };
-        // The classes of `connect` may be written in Rust.
-        let is_described = proxy.bind(py).module()? == "concoord._client.proxy";
-        Ok((!is_described).then_some(true))
-    }
-
-    /// Encodes a call for a transaction that has `count` others, on objects of that kind.
-    #[pyo3(signature = (count, are_hosted, method, args, kwargs, /))]
+    /// Encodes a call for a transaction that has `count` others.
+    #[pyo3(signature = (count, method, args, kwargs, /))]
     fn inner_call<'py>(
         &self,
         count: usize,
-        are_hosted: Option<bool>,
         method: &Bound<'py, PyString>,
         args: &Bound<'py, PyTuple>,
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, name) = (method.py(), method.to_str()?);
-        let is_mixed = are_hosted.zip(self.is_hosted(py)?).is_some_and(|(all, this)| all != this);
         check_call(count, &self.object.class, name)
-            .and(if is_mixed { Err(Flaw::Mixed) } else { Ok(()) })
             .map_err(|flaw| transaction::to_exception(py, &flaw))?;
         let arguments = self.arguments(method, args, kwargs)?;
+        if name == Operation::Remove.method() {
+            self.creation.iter().for_each(Creation::repeat);
+        }
         to_python(py, &argument(&self.object, name, &arguments, self.guard.as_ref()))
     }
 

@@ -157,6 +157,17 @@ def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
     assert ledger.look()[2] == ["first", "kept"]
 
 
+def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None:
+    stock = Counter(session=session, name="again", value=3)
+
+    def remove():
+        return concoord.remove(stock)
+
+    assert transact(session, stock.decrement, remove, stock.get) == [None, True, 3]
+    assert [transact(session, remove), transact(session, remove)] == [[True], [False]]
+    assert stock.get() == 3
+
+
 def test_waiting_call_is_woken_only_by_a_commit(session) -> None:
     ledger = Place(session).ledger()
     with ThreadPoolExecutor() as threads:

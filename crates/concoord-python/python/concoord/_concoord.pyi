@@ -76,19 +76,15 @@ class Client:
         """Return a client of this session that names no object."""
     def shares_session(self, other: Client, /) -> bool:
         """Return whether both clients have the same session."""
-    @property
-    def is_hosted(self) -> bool | None:
-        """Whether the class is hosted; `None` if only the replicas know that."""
     def inner_call(
         self,
         count: int,
-        are_hosted: bool | None,
         method: str,
         args: tuple[Any, ...],
         kwargs: dict[str, Any] | None,
         /,
     ) -> list[Any]:
-        """Encode a call for a transaction that has `count` others, on objects of that kind."""
+        """Encode a call for a transaction that has `count` others."""
     def guarded(self, holder: Client, token: int, /) -> Client:
         """Return a client whose calls run only while `holder`'s object is held under this token."""
     def created_with(self, init_arguments: dict[str, Any], /) -> Client:

@@ -74,6 +74,12 @@ impl Creation {
         Self(Arc::new(State { arguments: arguments.into(), created_in }))
     }
 
+    /// Makes the next call create the object again: a transaction may remove it.
+    #[doc(hidden)] // Only for the Python client.
+    pub fn repeat(&self) {
+        self.set_created(None);
+    }
+
     /// Records that the object exists in this cluster.
     pub(super) fn set_created(&self, cluster: Option<ClusterId>) {
         self.0.created_in.store(cluster.map_or(0, |cluster| cluster.0), Ordering::Relaxed);

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._block import OTHER_SESSION, Block
 from concoord._concoord import Client
-from concoord._interface import CREATE
+from concoord._interface import CREATE, REMOVE
 from concoord.exception import FailedCall, TooLargeError, TransactionError
 
 if TYPE_CHECKING:
@@ -34,15 +34,15 @@ class Transaction(Block):
         self._client = client.without_object()
         self._bytes = 0
         self._created: set[Client] = set()
-        self._are_hosted: bool | None = None
 
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         """Add the call of a client. Its object is created first, if its proxy has arguments."""
         if not isinstance(callee, Client) or not callee.shares_session(self._client):
             raise TransactionError(OTHER_SESSION)
-        creation = None if method == CREATE or callee in self._created else callee.creation
+        needs_object = method not in (CREATE, REMOVE) and callee not in self._created
+        creation = callee.creation if needs_object else None
         count = len(self._calls) + (creation is not None)
-        call = callee.inner_call(count, self._are_hosted, method, args, kwargs)
+        call = callee.inner_call(count, method, args, kwargs)
         class_name, name, _, arguments, _ = call
         size = self._bytes + len(arguments) + (len(creation[0]) if creation else 0)
         if size > ARGUMENT_BYTES_MAX:
@@ -52,9 +52,10 @@ class Transaction(Block):
             self._add([class_name, name, CREATE, creation[0], None], (class_name, name), CREATE)
         placeholder = self._add(call, (class_name, name), method)
         self._bytes = size
-        self._created.add(callee)
-        if self._are_hosted is None:
-            self._are_hosted = callee.is_hosted
+        if method == REMOVE:
+            self._created.clear()
+        else:
+            self._created.add(callee)
         return placeholder
 
     def _run(self, calls: list[Any]) -> Any:
