@@ -16,6 +16,7 @@ use super::{Objects, Ran};
 use crate::machine::applying::{Applying, RESULT_LIMIT, outcome_of};
 use crate::machine::catalog::FoundClass;
 use crate::machine::directory::ObjectId;
+use crate::machine::quota_rules;
 use crate::machine::state::State;
 use crate::object::{Object, ObjectEffect, TransactionPhase, Undo};
 
@@ -86,7 +87,11 @@ impl Objects {
             (Some(Operation::Create), Some(object)) => {
                 return Ok(Some(self.answer_creation(object, call)));
             }
-            (Some(Operation::Create), None) => INIT,
+            // The plan has found the object, if an earlier call has removed or emptied it.
+            (Some(Operation::Create), None) => match quota_rules::refusal(at.state) {
+                Some(refusal) => return Ok(Some(refusal)),
+                None => INIT,
+            },
             (Some(_), _) => {
                 let existed = existing.and(known).is_some_and(|id| self.is_listed(at.state, id));
                 if let Some(object) = known {

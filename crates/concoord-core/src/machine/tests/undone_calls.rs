@@ -229,12 +229,19 @@ fn refused_transaction_runs_no_call_and_keeps_its_key() {
 #[test]
 fn quota_refuses_a_transaction_that_adds_data() {
     let mut harness = Harness::of(hosting);
+    harness.send(call(MAP, "b", "put", &[1.into(), 2.into()]));
     harness.apply(Command::FirstQuotas(PerQuota { stored: 1000, memory: 1000 }));
     harness.apply(Command::Usage(1, PerQuota { stored: 1001, memory: 0 }));
     let remove = call(MAP, "a", "remove", &[1.into()]);
     let put = call(MAP, "a", "put", &[1.into(), 2.into()]);
     assert_eq!(failure(&harness.transact(&[remove.clone(), put])), (1, "QuotaError".into()));
     assert_eq!(value(&harness.transact(&[remove])), Value::List(vec![Value::None]));
+    let create = call(MAP, "b", CREATE, &[Value::Map(vec![(3.into(), 4.into())])]);
+    for first in [REMOVE, "clear"] {
+        let outcome = harness.transact(&[call(MAP, "b", first, &[]), create.clone()]);
+        assert_eq!(failure(&outcome), (1, "QuotaError".into()));
+    }
+    assert_eq!(value(&harness.transact(&[create])), Value::List(vec![false.into()]));
     harness.send(transaction(&[call("a.First", "a", "work", &[])]));
     assert!(matches!(harness.hosted()[0].step.parts(), [HostedStep::WithoutCreation(..)]));
 }
