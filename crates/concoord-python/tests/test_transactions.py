@@ -28,6 +28,7 @@ from concoord.exception import (
     RefusedError,
     TooLargeError,
     TransactionError,
+    WatchLostError,
 )
 from concoord.proxy import Counter, Lock, Map, Queue
 from concoord.testing import Cluster, LocalObjects
@@ -166,6 +167,14 @@ def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None
     assert transact(session, stock.decrement, remove, stock.get) == [None, True, 3]
     assert [transact(session, remove), transact(session, remove)] == [[True], [False]]
     assert stock.get() == 3
+
+
+def test_removal_of_a_hosted_object_ends_its_watches(session) -> None:
+    ledger = Place(session).ledger()
+    changes = ledger.watch()
+    transact(session, lambda: concoord.remove(ledger))
+    with pytest.raises(WatchLostError):
+        next(changes)
 
 
 def test_waiting_call_is_woken_only_by_a_commit(session) -> None:

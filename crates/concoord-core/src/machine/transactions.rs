@@ -5,9 +5,10 @@
 //! can't be mixed: the machine would have to wait for the worker to learn what to undo.
 //!
 //! For the same reason, the machine does not know whether a hosted transaction succeeds. So watchers
-//! of its objects get none of its calls, only the notice that a transaction may have changed them.
+//! of its objects get none of its calls, only the notice that a transaction may have changed them. If it
+//! may remove an object, the watches of that object end.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use concoord_protocol::call::{Call, CallId, Outcome};
 use concoord_protocol::json_mark::without_mark;
@@ -72,13 +73,29 @@ pub(super) fn run(
     }
     at.state.step += 1;
     let method = Operation::Transaction.method();
-    let changing = calls.iter().filter(|(class, call)| !class.interface.is_read_only(&call.method));
-    let watched: BTreeSet<_> = changing.filter_map(|(_, it)| at.state.find(&it.object)).collect();
-    for object in watched {
-        watch_calls::notify_call(at, object, &Call { method: method.into(), ..Call::default() });
-    }
+    notify_watchers(at, objects, &calls);
     at.state.sessions.start(id.session, id.sequence);
     let whole = MethodCall { id, method: method.into(), ..MethodCall::default() };
     let parts = calls.into_iter().map(|(class, call)| hosted_step(at.state, class, call)).collect();
     steps.send(at, HostedStep::Transaction(whole, parts));
+}
+
+fn notify_watchers(at: &mut Applying<'_>, objects: &mut Objects, calls: &[(FoundClass<'_>, Call)]) {
+    let mut is_removed = BTreeMap::<_, bool>::new();
+    for (class, call) in calls {
+        if !class.interface.is_read_only(&call.method)
+            && let Some(object) = at.state.find(&call.object)
+        {
+            *is_removed.entry(object).or_default() |= call.method == Operation::Remove.method();
+        }
+    }
+    let notice = Call { method: Operation::Transaction.method().into(), ..Call::default() };
+    for (object, is_removed) in is_removed {
+        // This answers the waiting watchers. After a removal, their next call finds its watch lost.
+        watch_calls::notify_call(at, object, &notice);
+        if is_removed {
+            at.state.watches.remove(object);
+            objects.delete_if_initial(at.state, object);
+        }
+    }
 }

@@ -251,17 +251,27 @@ fn hosted_transaction_is_one_step_and_watchers_get_none_of_its_calls() {
     let mut harness = Harness::of(hosting);
     let take = harness.start_watch("a.First");
     harness.send(transaction(&[call("a.First", "a", "look", &[])]));
-    let calls = [CREATE, "work", REMOVE].map(|method| call("", "a", method, &[]));
+    let calls = [CREATE, "work"].map(|method| call("", "a", method, &[]));
     assert_eq!(harness.send(transaction(&calls)), None);
     let [HostedCall { step, .. }] = &harness.hosted()[..] else { panic!("it is not one step") };
-    assert!(matches!(
-        step.parts(),
-        [HostedStep::Create(_), HostedStep::Call(_), HostedStep::Delete(_)]
-    ));
+    assert!(matches!(step.parts(), [HostedStep::Create(_), HostedStep::Call(_)]));
     let method = Operation::Transaction.method().into();
     let notice = Value::Tuple(vec![method, Value::Tuple(vec![]), Value::Map(vec![])]);
     let changes = Value::Tuple(vec![harness.machine.state.step.into(), Value::List(vec![notice])]);
     assert_eq!(value(&harness.send(take).unwrap()), Value::List(vec![changes]));
+}
+
+#[test]
+fn hosted_transaction_with_a_removal_answers_the_waiting_watcher_and_ends_its_watch() {
+    let mut harness = Harness::of(hosting);
+    let take = harness.start_watch("a.First");
+    assert_eq!(harness.send(take.clone()), None);
+    harness.send(transaction(&[REMOVE, "work"].map(|method| call("", "a", method, &[]))));
+    assert!(matches!(harness.replies()[..], [(2, _, Outcome::Returned(_))]));
+    assert!(matches!(harness.hosted()[0].step.parts(), [HostedStep::Delete(_), _]));
+    assert_eq!(harness.machine.state.directory.find("a.First", "a"), None);
+    let lost = value(&harness.send(take).unwrap());
+    assert!(matches!(lost, Value::Exception(it) if it.name == "WatchLostError"));
 }
 
 #[test]
