@@ -161,7 +161,7 @@ pub fn run<'a, T, E>(
                 Ok(()) => continue,
                 Err(exception) => exception,
             },
-            (_, Some(outcome)) => return Ok(failure(position, outcome)),
+            (_, Some(outcome)) => return Ok(failure(position, as_undone(outcome))),
             (method, None) => {
                 let words = format!("{method} would wait, which a call in a transaction can't");
                 Exception::builtin("RuntimeError", words)
@@ -183,6 +183,18 @@ fn add(results: &mut ValueWriter, method: &str, result: &[u8]) -> Result<(), Exc
     results.check(0).map_err(|size| {
         Exception::of(MODULE, "TooLargeError", format!("the results of the calls take {size}"))
     })
+}
+
+/// Replaces `ResultTooLargeError`, which tells a client that its call has taken effect.
+fn as_undone(outcome: Outcome) -> Outcome {
+    if let Outcome::Raised(bytes) = &outcome
+        && let Ok(Value::Exception(exception)) = Value::decode(bytes)
+        && (exception.module.as_str(), exception.name.as_str()) == (MODULE, "ResultTooLargeError")
+    {
+        let words = format!("the result takes more than {} MiB", RESULT_BYTES_MAX >> 20);
+        return raised(Exception::of(MODULE, "TooLargeError", words));
+    }
+    outcome
 }
 
 fn raised(exception: Exception) -> Outcome {

@@ -196,12 +196,13 @@ def test_waiting_call_is_woken_only_by_a_commit(session) -> None:
     ("call", "error", "words"),
     [
         (lambda it: it.echo(0), TypeError, "cannot encode"),
+        (lambda it: it.echo(5 << 20), TooLargeError, "result takes more than 4 MiB"),
         (lambda it: [it.echo(3 << 20), it.echo(3 << 20)], TooLargeError, "the results"),
         (lambda it: [it.run(bytes(3 << 20)), it.run(bytes(3 << 20))], TooLargeError, "4 MiB"),
         (lambda it: [it.deposit(1) for _ in range(1000)], TooLargeError, "at most 1000 calls"),
         (lambda it: it.crash(), ObjectCrashedError, "skipped"),
     ],
-    ids=["result", "results", "arguments", "calls", "crash"],
+    ids=["type", "result", "results", "arguments", "calls", "crash"],
 )
 def test_transaction_beyond_a_limit_leaves_nothing(session, call, error, words) -> None:
     ledger = Place(session).ledger()
