@@ -124,9 +124,16 @@ def test_exception_undoes_changes_creations_and_removals_and_names_its_call(plac
         (lambda it: it.peek("other"), RuntimeError, "@concoord.atomic"),
         (lambda it: it.deposit(it.get_balance() + 1), TransactionError, r"results\[1\]"),
         (lambda it: it.get_balance() == 0, TransactionError, r"results\[1\]"),
+        (lambda it: f"order-{it.get_balance():03}", TransactionError, r"results\[1\]"),
+        (lambda it: str(it.get_balance()), TransactionError, r"results\[1\]"),
+        (
+            lambda it: it.run([["note", it.get_balance()]]),
+            (TypeError, TransactionError),
+            "Placeholder|results",
+        ),
         (lambda _: 1 / 0, ZeroDivisionError, "zero"),
     ],
-    ids=["wait", "get", "sum", "comparison", "block"],
+    ids=["wait", "get", "sum", "comparison", "format", "text", "argument", "block"],
 )
 def test_failure_leaves_nothing(place, call, error, words) -> None:
     ledger = place.ledger()

@@ -74,6 +74,7 @@ class Placeholder:
     __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = _refuse
     __index__ = __float__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
     __add__ = __radd__ = __sub__ = __rsub__ = _refuse
+    __str__ = __format__ = __reduce__ = _refuse
     # `asyncio.gather` puts its arguments into a dict.
     __hash__ = object.__hash__
 
