@@ -258,6 +258,21 @@ def test_call_that_cannot_join_raises_and_does_not_run(cluster, session) -> None
     assert (counter.get(), lock.locked()) == (0, False)
 
 
+def test_watch_that_is_dropped_in_a_block_ends(session) -> None:
+    counter = Counter(session=session, name="dropped")
+    changes = counter.watch()
+    transact(session, changes.close)
+    assert counter._client.call("__concoorddescribe__")["watchers"] == 0
+
+
+def test_close_of_a_held_lock_raises_in_a_block(session) -> None:
+    lock = Lock(session=session, name="closed")
+    lock.acquire()
+    with pytest.raises(TransactionError, match="a held lock"):
+        transact(session, lock.close)
+    lock.release()
+
+
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_calls_of_a_process_that_is_forked_in_the_block_run_alone(session) -> None:
     counter = Counter(session=session, name="forked")
@@ -321,6 +336,10 @@ def test_call_of_a_task_joins_with_or_without_await(cluster) -> None:
             async with items.session.transaction() as t:
                 concoord.remove(items)
             assert (t.results, await items.size()) == ([True], 0)
+            changes = await counter.watch()
+            async with items.session.transaction():
+                await changes.aclose()
+            assert counter._client.call("__concoorddescribe__")["watchers"] == 0
 
     asyncio.run(main())
 

@@ -8,6 +8,7 @@ accident. A task that starts inside the block inherits the variable, and its cal
 from __future__ import annotations
 
 import abc
+import contextlib
 import contextvars
 import os
 import sys
@@ -18,7 +19,7 @@ from concoord._interface import CREATE
 from concoord.exception import FailedCall, TransactionError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Iterator
 
     from typing_extensions import Self
 
@@ -47,6 +48,17 @@ def refuse_in_block(what: str) -> None:
     if open_block() is not None:
         message = f"{what} can't be used in the block of a transaction"
         raise TransactionError(message)
+
+
+@contextlib.contextmanager
+def outside_of_block() -> Iterator[None]:
+    """Let the calls that clean up run alone. The garbage collector may make them in any block."""
+    token = None if open_block() is None else _block.set(None)
+    try:
+        yield
+    finally:
+        if token is not None:
+            _block.reset(token)
 
 
 class Placeholder:

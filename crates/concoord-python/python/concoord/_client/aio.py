@@ -7,7 +7,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from concoord._block import open_block, refuse_in_block
+from concoord._block import open_block, outside_of_block, refuse_in_block
 from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.ownership import (
     Ownership,
@@ -79,7 +79,7 @@ class Watch:
         await self._changes.aclose()
         end, self._end = self._end, None
         if end is not None:
-            with contextlib.suppress(ConcoordError):
+            with contextlib.suppress(ConcoordError), outside_of_block():
                 await asyncio.shield(self.begun)
                 await end()
 
@@ -97,7 +97,7 @@ async def _changes(
     except SessionExpiredError as error:
         raise WatchLostError(SESSION_ENDED) from error
     finally:
-        with contextlib.suppress(ConcoordError):
+        with contextlib.suppress(ConcoordError), outside_of_block():
             await call(client, WATCH, (False,), {}, watcher)
 
 
@@ -273,6 +273,8 @@ class Holder(Proxy):
     async def _return_session(self) -> None:
         own, self._borrowed = self._own, self._client
         del self._client
+        if open_block() and held_token(own) > self._earlier_token:
+            refuse_in_block("close() of a held lock")
         # The cluster also applies a release that gets no reply in time.
         with contextlib.suppress(ConcoordError):
             while held_token(own) > self._earlier_token:

@@ -8,6 +8,7 @@ import itertools
 import sys
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
 
+from concoord._block import outside_of_block
 from concoord._client.batch import Batch
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session
@@ -285,7 +286,7 @@ def _changes(client: Client) -> Iterator[Any]:
     finally:
         # When the program exits, its session ends, and the watch with it.
         if not sys.is_finalizing():
-            with contextlib.suppress(ConcoordError):
+            with contextlib.suppress(ConcoordError), outside_of_block():
                 client.call(WATCH, False)
 
 
