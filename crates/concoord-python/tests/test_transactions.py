@@ -344,6 +344,18 @@ def test_call_of_a_task_joins_with_or_without_await(cluster) -> None:
     asyncio.run(main())
 
 
+def test_watch_without_await_begins_before_a_later_transaction(cluster) -> None:
+    async def main():
+        async with aio.Counter(cluster.address, name="watched") as counter:
+            changes = counter.watch()
+            async with counter.session.transaction():
+                await counter.increment()
+            await counter.increment()
+            assert await anext(changes) == 1
+
+    asyncio.run(main())
+
+
 def test_token_is_checked_for_each_call_and_removal_is_audited(cluster, session, audit) -> None:
     token, rights = audit.with_name("token"), ["--call", "Ledger/own*", "--read", "Ledger/seen"]
     subprocess.run([*CONCOORD, "key", "client", "web", *rights, "-o", token], check=True)

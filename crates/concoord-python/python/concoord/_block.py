@@ -108,6 +108,8 @@ class Block(abc.ABC):
         """For each call: its position among the results if it has one, its object, its method."""
         self._count = 0
         self._results: list[Any] | None = None
+        self._starting_watches: set[Any] = set()
+        """The tasks that begin watches of its asyncio proxies. These must not miss its changes."""
         self.failed: int | None = None
         """The position of the call that has raised, from 0. `None` for a constructor."""
 

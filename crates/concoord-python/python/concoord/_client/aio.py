@@ -145,6 +145,8 @@ class Proxy(Subscriptable):
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         # Join at once, so that a call without `await` is not lost.
         if (block := open_block()) is not None:
+            if self._starting_watch is not None:
+                block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - of this package
             return block.join(self._client, method, args, kwargs)
         if self._starting_watch is not None:
             return self._call_watched(self._starting_watch, method, args, kwargs)

@@ -68,10 +68,14 @@ class Transaction(Block):
     async def __aexit__(self, kind: object = None, *_: object) -> None:
         """Run the calls, and raise the first exception. Drop them if the block raised."""
         # Programs without asyncio must not pay for its import.
+        import asyncio
+
         from concoord._client.loop_calls import call
 
         calls = tuple(self._end_block(kind))
         if kind is None:
+            if self._starting_watches:
+                await asyncio.wait(self._starting_watches)
             try:
                 ended = await call(self._client, TRANSACTION, calls, {}) if calls else []
             except FailedCall as failure:
