@@ -20,6 +20,7 @@ from teller import Overdrawn
 
 import concoord
 from concoord import aio
+from concoord._host import store_host
 from concoord.exception import (
     AccessDeniedError,
     ConflictError,
@@ -163,6 +164,22 @@ def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
     transact(place, lambda: ledger.run([["later", "kept"]]))
     place.objects.advance(1)
     assert ledger.look()[2] == ["first", "kept"]
+
+
+def test_overdue_timers_fire_before_the_calls_and_are_not_undone(monkeypatch) -> None:
+    monkeypatch.setattr(store_host, "TIMERS_MAX", 1)
+    place = Place(None)
+    ledgers = [place.ledger(name) for name in "abcde"]
+    *_, read, changed = ledgers
+    transact(place, *(lambda it=it: it.run([["later", "late"]]) for it in ledgers))
+    # Unlike `advance`, this leaves the timers to the next entries, and each of these fires one.
+    place.objects._clock_ms += 1000
+    with pytest.raises(Overdrawn):
+        transact(place, lambda: changed.run([["note", "undone"], ["fail"]]))
+    assert transact(place, read.look)[0][2] == ["late"]
+    assert changed.look()[2] == ["late"]
+    place.objects.advance(1)
+    assert [it.look()[2] for it in ledgers] == [["late"]] * 5
 
 
 def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None:

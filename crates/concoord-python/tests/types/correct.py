@@ -130,3 +130,11 @@ def fenced(room: Room, door: Door, awaited: AsyncRoom, awaited_door: AsyncDoor) 
     assert_type((concoord.caller().name, concoord.fencing_token()), tuple[str, int])
     assert_type(room.guarded_by(door, 7), Room)
     assert_type(awaited.guarded_by(awaited_door, 7), AsyncRoom)
+
+
+async def transactions(session: concoord.Session, room: Room, awaited: AsyncRoom) -> None:
+    with session.transaction() as t:
+        room.move("lobby")
+    async with session.transaction() as u:
+        await awaited.move("lobby")
+    assert_type((t.results, u.results, u.failed), tuple[list[Any], list[Any], int | None])
