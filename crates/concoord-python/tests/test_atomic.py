@@ -197,6 +197,11 @@ def test_removed_object_ends_its_waiting_calls() -> None:
         assert worker.wake_at is None
 
 
+def test_frozen_exception_is_no_argument_in_version_1() -> None:
+    with WorkerProcess(ACCOUNT, version=1) as worker:
+        assert "field 'args'" in str(worker.call("run", [["note", teller.Closed([])]]).error)
+
+
 def test_atomic_method_is_refused_in_version_1() -> None:
     with WorkerProcess(ACCOUNT, version=1) as worker:
         assert "2.1 or later" in str(worker.call("transfer", "b", 0).error)

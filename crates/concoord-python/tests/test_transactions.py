@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from dev import CONCOORD, until
 from ledger import Ledger
-from teller import Overdrawn
+from teller import Closed, Overdrawn
 
 import concoord
 from concoord import aio
@@ -180,6 +180,14 @@ def test_overdue_timers_fire_before_the_calls_and_are_not_undone(monkeypatch) ->
     assert changed.look()[2] == ["late"]
     place.objects.advance(1)
     assert [it.look()[2] for it in ledgers] == [["late"]] * 5
+
+
+def test_frozen_exception_reaches_the_client(place) -> None:
+    ledger = place.ledger()
+    for call in (ledger.refuse, lambda: transact(place, ledger.refuse)):
+        with pytest.raises(Closed) as raised:
+            call()
+        assert (raised.value.notes, raised.value.args) == ([], ([],))
 
 
 def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None:

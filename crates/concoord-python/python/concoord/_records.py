@@ -304,7 +304,8 @@ def _without_init(cls: type[Exception], args: tuple[Any, ...]) -> BaseException 
         base.__init__(instance, *args)  # type: ignore[misc]
     except Exception:
         return None
-    instance.args = args
+    # The `__setattr__` of a frozen class raises an error. Release 2.0 calls it.
+    (setattr if is_old_worker() else BaseException.__setattr__)(instance, "args", args)
     return instance
 
 
