@@ -42,7 +42,7 @@ def run(folder: Path, *command: str) -> subprocess.CompletedProcess[str]:
 
 
 def mypy(folder: Path) -> Reports:
-    options = "--strict", "--python-version=3.10", "--cache-dir=/dev/null", "--output=json"
+    options = "--strict", "--python-version=3.10", "--output=json"
     checked = run(folder, "mypy", *options, ".")
     assert checked.returncode == 1, checked.stdout + checked.stderr
     reports: Reports = {}
