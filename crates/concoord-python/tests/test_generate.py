@@ -44,6 +44,48 @@ def test_generated_proxy_matches_the_golden_file(folder: Path, name: str, option
         assert written.read_text() == golden.read_text()
 
 
+SHOP = """
+import xml.dom
+import xml.sax
+from decimal import Context, Decimal
+
+try:
+    from missing_json import JSONDecoder
+except ImportError:
+    from json import JSONDecoder
+
+class Item: ...
+
+class Context(Context): ...
+
+class Shop:
+    from fractions import Fraction as Decimal
+
+    def count(self):
+        from fractions import Fraction as Item
+
+class Till:
+    def sell(self, item: Item, price: Decimal, decoder: JSONDecoder, context: Context): ...
+    def load(self, node: xml.dom.Node, handler: xml.sax.ContentHandler): ...
+"""
+
+
+def test_stub_imports_the_types_that_the_module_means(folder: Path) -> None:
+    (folder / "shop.py").write_text(SHOP)
+    assert generate("-o", "shop.Till").returncode == 0
+    lines = (folder / "shopproxy.pyi").read_text().splitlines()
+    assert [line.partition("  #")[0] for line in lines if line.startswith(("from", "import"))] == [
+        "from decimal import Decimal",
+        "from shop import Context",
+        "from shop import Item",
+        "from shop import JSONDecoder",
+        "from typing import Any",
+        "import concoord",
+        "import xml.dom",
+        "import xml.sax",
+    ]
+
+
 def test_check_fails_until_the_files_are_written_again(folder: Path) -> None:
     options = "-o", "tencounter.TenCounter", "--aio"
     command = [sys.executable, "-m", "concoord", "object", *options]

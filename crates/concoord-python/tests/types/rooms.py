@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from typing import TYPE_CHECKING, Any
 
 import concoord
 
 if TYPE_CHECKING:
     from datetime import datetime
+
+# A name with two origins: the stub imports it from this module.
+if sys.platform == "win32":
+    from fractions import Fraction as Width
+else:
+    from decimal import Decimal as Width
 
 
 @dataclasses.dataclass
@@ -52,6 +59,9 @@ class Door:
 
     def state(self) -> str:
         return "open"
+
+    def width(self) -> Width:
+        return Width("0.9")
 
 
 class Guard:

@@ -18,13 +18,16 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from concoord._interface import INIT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from types import ModuleType
 
     from concoord._interface import Interface, Method
 
 RETURN = "return"
 """The key of a result's annotation. No parameter can have this name."""
+
+# The user's module may itself have imported the name, and strict mypy takes that for private.
+_REEXPORTED = "  # type: ignore[attr-defined, unused-ignore]"
 
 
 class _UnknownTypeError(Exception):
@@ -116,7 +119,8 @@ class Annotations:
 
     def _bind(self, name: str, statements: list[str]) -> str:
         """Import a name. Rename it if it has another meaning already."""
-        origin, is_renamed, _ = statements[0].partition(" as ")
+        statement, mark, comment = statements[0].partition("  #")
+        origin, is_renamed, _ = statement.partition(" as ")
         if origin.startswith("import ") and not is_renamed:
             # `import a.b` and `import a.c` bind the same `a`, and can't rename it.
             if self._origins.setdefault(name, f"import {name}") != f"import {name}":
@@ -125,7 +129,8 @@ class Annotations:
             return name
         while self._origins.setdefault(name, origin) != origin:
             name += "_"
-        self.imports.add(origin if origin.endswith(f" {name}") else f"{origin} as {name}")
+        statement = origin if origin.endswith(f" {name}") else f"{origin} as {name}"
+        self.imports.add(statement + mark + comment)
         return name
 
 
@@ -143,25 +148,47 @@ def _written(function: Any) -> dict[str, str]:
 
 @functools.cache
 def _imports(module: ModuleType) -> dict[str, list[str]]:
-    """Return the statements that import each name of a module, also under `TYPE_CHECKING`."""
+    """Return the statements that import each name of a module, also under `TYPE_CHECKING`.
+
+    A name with several origins, as after `except ImportError`, comes from the module itself.
+    """
     try:
         tree = ast.parse(inspect.getsource(module))
     except (OSError, TypeError, SyntaxError):
         return {}
     found: dict[str, list[str]] = {}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            start = "import"
-        elif isinstance(node, ast.ImportFrom):
-            parts = (module.__package__ or "").split(".")
-            above = parts[: len(parts) - node.level + 1] if node.level else []
-            start = f"from {'.'.join(filter(None, [*above, node.module]))} import"
-        else:
-            continue
-        for alias in node.names:
-            name = alias.asname or alias.name.partition(".")[0]
-            found.setdefault(name, []).append(f"{start} {ast.unparse(alias)}")
+    origins: dict[str, set[str]] = {}
+    for name, statement in _bindings(tree, module.__package__ or ""):
+        # `import a.b` and `import a.c` bind the same `a`.
+        is_package = statement.startswith("import ") and " as " not in statement
+        origins.setdefault(name, set()).add(name if is_package else statement)
+        if statement:
+            found.setdefault(name, []).append(statement)
+    for name in found:
+        if len(origins[name]) > 1:
+            found[name] = [f"from {module.__name__} import {name}{_REEXPORTED}"]
     return found
+
+
+def _bindings(node: ast.AST, package: str) -> Iterator[tuple[str, str]]:
+    """Yield each global name that the code binds, with its import. That is empty for the others."""
+    match node:
+        case ast.Import(aliases):
+            for alias in aliases:
+                yield alias.asname or alias.name.partition(".")[0], f"import {ast.unparse(alias)}"
+        case ast.ImportFrom(module, aliases, level):
+            parts = package.split(".")
+            above = parts[: len(parts) - level + 1] if level else []
+            source = ".".join(filter(None, [*above, module]))
+            for alias in aliases:
+                yield alias.asname or alias.name, f"from {source} import {ast.unparse(alias)}"
+        case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
+            yield name, ""
+        case ast.Name(name, ast.Store()):
+            yield name, ""
+        case _:
+            for child in ast.iter_child_nodes(node):
+                yield from _bindings(child, package)
 
 
 def _parsed(source: str) -> ast.expr:
