@@ -11,11 +11,12 @@ import concoord
 RETRY_SECONDS = 24 * 3600
 
 Name = Annotated[str, Field(pattern=r"^[a-z0-9-]{1,64}$")]
+Cents = Annotated[int, Field(strict=True, ge=0, le=10**12)]
 
 
 class Opening(BaseModel):
     owner: str = Field(max_length=200)
-    cents: int = Field(ge=0)
+    cents: Cents
 
 
 class Summary(BaseModel):
@@ -26,7 +27,7 @@ class Summary(BaseModel):
 
 class Transfer(BaseModel):
     to: Name
-    cents: int = Field(gt=0)
+    cents: Annotated[Cents, Field(gt=0)]
 
 
 class Receipt(BaseModel):
@@ -39,7 +40,7 @@ class UnknownAccountError(Exception):
 
 
 class ConflictError(Exception):
-    """The state of the account does not allow the request."""
+    """The accounts do not allow the request."""
 
 
 class Account:
@@ -63,22 +64,33 @@ class Account:
             raise UnknownAccountError(f"there is no account {name}")
         return Summary(name=name, owner=self.opening.owner, cents=self.cents)
 
+    @concoord.readonly
+    def check(self, key: UUID, transfer: Transfer) -> Receipt | None:
+        """Return the receipt if the transfer was paid already. Raise if it can't be paid."""
+        if receipt := self.receipts.get(key):
+            if receipt.transfer != transfer:
+                raise ConflictError("the key belongs to another transfer")
+            return receipt
+        payer, payee = self.summary(), concoord.get(Account, transfer.to).summary()
+        if payer.name == payee.name:
+            raise ConflictError("an account can't pay itself")
+        if payer.cents < transfer.cents:
+            raise ConflictError("the balance is too low")
+        return None
+
     @concoord.atomic
     def transfer(self, key: UUID, transfer: Transfer) -> Receipt:
         """Pay another account. A repeated call with the same key returns the first receipt."""
-        if key not in self.receipts:
-            self.cents -= transfer.cents
-            if self.cents < 0:
-                raise ConflictError("the balance is too low")
-            concoord.get(Account, transfer.to).receive(transfer.cents)
-            self.receipts[key] = Receipt(transfer=transfer, time=datetime.now(timezone.utc))
-            concoord.call_later(RETRY_SECONDS, "_forget", key)
-        if self.receipts[key].transfer != transfer:
-            raise ConflictError("the key belongs to another transfer")
+        if receipt := self.check(key, transfer):
+            return receipt
+        self.cents -= transfer.cents
+        concoord.get(Account, transfer.to).receive(transfer)
+        self.receipts[key] = Receipt(transfer=transfer, time=datetime.now(timezone.utc))
+        concoord.call_later(RETRY_SECONDS, "_forget", key)
         return self.receipts[key]
 
-    def receive(self, cents: int) -> None:
-        self.cents = self.summary().cents + cents
+    def receive(self, transfer: Transfer) -> None:
+        self.cents = self.summary().cents + transfer.cents
 
     def _forget(self, key: UUID) -> None:
         del self.receipts[key]

@@ -35,12 +35,16 @@ class Account(concoord.Proxy):
     def summary(self) -> Summary:
         return self._call("summary")
 
+    def check(self, key: UUID, transfer: Transfer) -> Receipt | None:
+        """Return the receipt if the transfer was paid already. Raise if it can't be paid."""
+        return self._call("check", key, transfer)
+
     def transfer(self, key: UUID, transfer: Transfer) -> Receipt:
         """Pay another account. A repeated call with the same key returns the first receipt."""
         return self._call("transfer", key, transfer)
 
-    def receive(self, cents: int) -> None:
-        return self._call("receive", cents)
+    def receive(self, transfer: Transfer) -> None:
+        return self._call("receive", transfer)
 
 
 class AsyncAccount(concoord.aio.Proxy):
@@ -57,9 +61,13 @@ class AsyncAccount(concoord.aio.Proxy):
     def summary(self) -> Summary:
         return self._call("summary")
 
+    def check(self, key: UUID, transfer: Transfer) -> Receipt | None:
+        """Return the receipt if the transfer was paid already. Raise if it can't be paid."""
+        return self._call("check", key, transfer)
+
     def transfer(self, key: UUID, transfer: Transfer) -> Receipt:
         """Pay another account. A repeated call with the same key returns the first receipt."""
         return self._call("transfer", key, transfer)
 
-    def receive(self, cents: int) -> None:
-        return self._call("receive", cents)
+    def receive(self, transfer: Transfer) -> None:
+        return self._call("receive", transfer)

@@ -19,10 +19,15 @@ from pydantic import BaseModel
 
 import concoord
 from concoord.aio.ratelimiter import RateLimiter
-from concoord.exception import ConcoordError, RateLimitedError
+from concoord.exception import (
+    CallTimeoutError,
+    RateLimitedError,
+    SessionExpiredError,
+    UnreachableError,
+)
 
 CLUSTER = os.environ.get("CLUSTER", "127.0.0.1:14000")
-ADMIN_TOKEN = os.environ["ADMIN_TOKEN"]
+API_TOKEN = os.environ["API_TOKEN"]
 
 
 @contextlib.asynccontextmanager
@@ -31,7 +36,12 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         yield
 
 
-app = FastAPI(title="Accounts", lifespan=lifespan)
+async def authorize(bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> None:
+    if not secrets.compare_digest(bearer.credentials.encode(), API_TOKEN.encode()):
+        raise HTTPException(401, "the token is wrong", {"WWW-Authenticate": "Bearer"})
+
+
+app = FastAPI(title="Accounts", lifespan=lifespan, dependencies=[Depends(authorize)])
 
 
 async def shared_session() -> concoord.Session:
@@ -42,14 +52,16 @@ async def shared_session() -> concoord.Session:
 Session = Annotated[concoord.Session, Depends(shared_session)]
 
 
-async def existing_account(name: Name, session: Session) -> AsyncAccount:
-    account = AsyncAccount(session=session, name=name)
-    if not await concoord.exists(account):
-        raise UnknownAccountError(f"there is no account {name}")
-    return account
+async def named_account(name: Name, session: Session) -> AsyncAccount:
+    return AsyncAccount(session=session, name=name)
 
 
-Account = Annotated[AsyncAccount, Depends(existing_account)]
+Account = Annotated[AsyncAccount, Depends(named_account)]
+
+
+@app.put("/accounts/{name}")
+async def open_account(account: Account, opening: Opening) -> Summary:
+    return await account.open(opening)
 
 
 @app.get("/accounts/{name}")
@@ -57,26 +69,15 @@ async def read_account(account: Account) -> Summary:
     return await account.summary()
 
 
-async def rate_limit(name: Name, session: Session) -> None:
-    limiter = RateLimiter(session=session, name="transfers", rate=100, per=3600, burst=10)
-    await limiter.acquire(name, timeout=0)
-
-
-@app.post("/accounts/{name}/transfers", dependencies=[Depends(rate_limit)])
+@app.post("/accounts/{name}/transfers")
 async def make_transfer(
-    account: Account, transfer: Transfer, idempotency_key: Annotated[UUID, Header()]
+    name: Name, account: Account, transfer: Transfer, idempotency_key: Annotated[UUID, Header()]
 ) -> Receipt:
+    if receipt := await account.check(idempotency_key, transfer):
+        return receipt
+    limiter = RateLimiter(session=account.session, name="transfers", rate=100, per=3600, burst=10)
+    await limiter.acquire(name, timeout=0)
     return await account.transfer(idempotency_key, transfer)
-
-
-async def admin(bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> None:
-    if not secrets.compare_digest(bearer.credentials.encode(), ADMIN_TOKEN.encode()):
-        raise HTTPException(403, "only for administrators")
-
-
-@app.put("/accounts/{name}", dependencies=[Depends(admin)])
-async def open_account(name: Name, opening: Opening, session: Session) -> Summary:
-    return await AsyncAccount(session=session, name=name).open(opening)
 
 
 class Page(BaseModel):
@@ -84,14 +85,21 @@ class Page(BaseModel):
     next: str | None
 
 
-@app.get("/accounts", dependencies=[Depends(admin)])
+async def summary_if_open(name: str, session: Session) -> Summary | None:
+    try:
+        return await AsyncAccount(session=session, name=name).summary()
+    except UnknownAccountError:
+        return None
+
+
+@app.get("/accounts")
 async def list_accounts(
     session: Session, after: str = "", limit: Annotated[int, Query(ge=1, le=500)] = 100
 ) -> Page:
     names = [name async for name in session.objects(AsyncAccount, after=after, limit=limit)]
-    summaries = [AsyncAccount(session=session, name=name).summary() for name in names]
-    is_full = len(names) == limit
-    return Page(accounts=await asyncio.gather(*summaries), next=names[-1] if is_full else None)
+    summaries = await asyncio.gather(*(summary_if_open(name, session) for name in names))
+    accounts = [summary for summary in summaries if summary]
+    return Page(accounts=accounts, next=names[-1] if len(names) == limit else None)
 
 
 @app.exception_handler(UnknownAccountError)
@@ -110,7 +118,9 @@ async def too_many(_: Request, error: RateLimitedError) -> JSONResponse:
     return JSONResponse({"detail": "too many transfers"}, 429, headers)
 
 
-@app.exception_handler(ConcoordError)
-async def unavailable(request: Request, error: ConcoordError) -> JSONResponse:
+@app.exception_handler(UnreachableError)
+@app.exception_handler(CallTimeoutError)
+@app.exception_handler(SessionExpiredError)
+async def unavailable(request: Request, error: Exception) -> JSONResponse:
     logging.getLogger(__name__).error("%s failed: %r", request.url.path, error)
     return JSONResponse({"detail": "repeat the request later"}, 503)

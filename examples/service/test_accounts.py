@@ -4,6 +4,7 @@ from uuid import uuid4
 
 import pytest
 from accounts import Account, ConflictError, Opening, Transfer, UnknownAccountError
+from pydantic import ValidationError
 
 from concoord.testing import LocalObjects
 
@@ -37,3 +38,19 @@ def test_account_is_not_overdrawn(objects: LocalObjects) -> None:
     with pytest.raises(ConflictError, match="too low"):
         objects.get(Account, "ada").transfer(uuid4(), Transfer(to="bob", cents=101))
     assert [objects.get(Account, name).summary().cents for name in ("ada", "bob")] == [100, 100]
+
+
+def test_refused_key_pays_once_the_balance_allows_it(objects: LocalObjects) -> None:
+    ada, key, transfer = objects.get(Account, "ada"), uuid4(), Transfer(to="bob", cents=101)
+    with pytest.raises(ConflictError, match="too low"):
+        ada.transfer(key, transfer)
+    objects.get(Account, "bob").transfer(uuid4(), Transfer(to="ada", cents=1))
+    assert ada.transfer(key, transfer) == ada.transfer(key, transfer)
+    assert ada.summary().cents == 0
+
+
+def test_account_receives_no_negative_amount(objects: LocalObjects) -> None:
+    ada = objects.get(Account, "ada")
+    with pytest.raises(ValidationError):
+        ada.receive(Transfer.model_construct(to="ada", cents=-1000))
+    assert ada.summary().cents == 100
