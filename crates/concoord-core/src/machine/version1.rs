@@ -48,7 +48,7 @@ pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
 
 /// Follows a change of the view, which had the version `before`. Returns whether a checkpoint
 /// follows: only the first one, which converts the state when the version is raised. Returns `None`
-/// if the change has found a later version.
+/// if the view had version 2 or later already.
 pub(super) fn view_changed(state: &mut State, before: Version) -> Option<bool> {
     if before >= Version::V2 {
         return None;

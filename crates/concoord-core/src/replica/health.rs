@@ -385,7 +385,7 @@ impl Health {
         };
         let text = format!("{step} crashed the object twice");
         actions.note(Level::ERROR, text);
-        self.crashes.set_stuck(number);
+        self.crashes.set_stuck(number, facts.now());
         self.report_crash(facts, actions)
     }
 

@@ -29,7 +29,8 @@ use crate::machine::Machine;
 use crate::machine::session::CallStatus;
 use crate::replica::base::Facts;
 
-/// How long a replica waits for the log to skip a call that another replica says has run.
+/// How long a replica waits for the log to skip a call that another replica says has run, and
+/// how long a leader waits for a lagging voter to say so.
 const RAN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -38,6 +39,7 @@ pub(super) struct Crashes {
     reports: BTreeMap<ReplicaId, StepId>,
     /// The number of the call that crashes the worker of this replica.
     stuck: Option<u64>,
+    stuck_since: Duration,
     /// Since when others have said that this call ran there.
     ran_since: Option<Duration>,
 }
@@ -66,8 +68,9 @@ impl Crashes {
     }
 
     /// The worker of this replica has crashed twice at the call of that number.
-    pub(super) const fn set_stuck(&mut self, number: u64) {
+    pub(super) const fn set_stuck(&mut self, number: u64, now: Duration) {
         self.stuck = Some(number);
+        self.stuck_since = now;
         self.ran_since = None;
     }
 
@@ -105,8 +108,9 @@ impl Crashes {
             return None;
         }
         // A replica that needs a snapshot may wait for this worker, and so never get the call.
-        // But one whose confirmations were lost only seems to be behind, and says that it has run it.
-        let stuck = self.stuck.filter(|_| self.ran_since.is_none());
+        // But one whose confirmations were lost only seems to be behind. So it gets time to answer.
+        let has_waited = self.stuck_since + RAN_TIMEOUT <= facts.now();
+        let stuck = self.stuck.filter(|_| has_waited && self.ran_since.is_none());
         let index = stuck.and_then(|number| facts.machine.steps().index_of(number));
         let lacks_call = |id| index.is_some_and(|index| facts.consensus.is_behind_log(id, index));
         let mut crashed = 0;
