@@ -319,6 +319,19 @@ class ShortError(Exception):
     note: str | None = None
 
 
+@dataclasses.dataclass(frozen=True)
+class FrozenError(Exception):
+    missing: list
+
+
+class NamedError(Exception):
+    def __new__(cls, *, part):
+        return super().__new__(cls, part)
+
+    def __init__(self, *, part):
+        super().__init__(part)
+
+
 class GoneError(OSError):
     def __init__(self, what):
         super().__init__(what)
@@ -331,7 +344,9 @@ class GoneError(OSError):
         PermissionError,
         GoneError,
         lambda part: FileNotFoundError(2, "no file", part),
-        lambda part: ValueError(part, (each for each in part)),
+        FrozenError,
+        lambda part: NamedError(part=part),
+        lambda part: ValueError(NamedError(part=part)),
     ],
 )
 def test_exception_of_an_inner_call_is_an_equal_copy(create) -> None:
@@ -341,4 +356,11 @@ def test_exception_of_an_inner_call_is_an_equal_copy(create) -> None:
     part.append("later")
     assert type(copied) is type(error)
     assert "later" not in repr(copied)
-    assert str(copied).replace("'", "") == text.replace("'", "")
+    assert str(copied) == text
+
+
+def test_part_of_an_exception_without_a_copy_becomes_the_same_text_on_all_replicas() -> None:
+    part = ["a"]
+    copied = detached(ValueError(part, (each for each in part)))
+    part.append("later")
+    assert copied.args == (["a"], "<generator>")

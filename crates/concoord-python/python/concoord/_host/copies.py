@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import pickle
+from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
 from concoord._host import pickling
@@ -41,20 +43,26 @@ def _copy_exception(error: BaseException) -> BaseException:
     if errors.is_validation_error(error):
         return errors.create((), copy(errors.described(error))) or error
     args = tuple(map(_copy_part, error.args))
-    copied: BaseException = cls.__new__(cls, *args)
-    copied.args = args
+    # The first base that is not written in Python. It runs no code of the class.
+    base = next(
+        it for it in cls.__mro__ if isinstance(vars(it).get("__new__"), BuiltinFunctionType)
+    )
+    copied: BaseException = base.__new__(cls, *args)
+    object.__setattr__(copied, "args", args)
     vars(copied).update({name: _copy_part(part) for name, part in vars(error).items()})
     for name, slot in slots_of(cls).items():
         part = None if name.startswith("__") else getattr(error, name, None)
         # An unset slot of a built-in class reads as `None`, but its message differs once it is set.
         if part is not None or (hasattr(error, name) and not hasattr(copied, name)):
-            slot.__set__(copied, _copy_part(part))
+            with contextlib.suppress(AttributeError):  # read-only, and set by `__new__`
+                slot.__set__(copied, _copy_part(part))
     return copied
 
 
 def _copy_part(part: Any) -> Any:
-    """Return a copy of a part of an exception, or its text if it can't be pickled."""
+    """Return a copy of a part of an exception, or the name of its class if it has no copy."""
     try:
-        return copy(part)
+        return _copy_exception(part) if isinstance(part, BaseException) else copy(part)
     except Exception:
-        return repr(part)
+        # Its `repr` may contain an address, which differs between replicas.
+        return f"<{type(part).__qualname__}>"
