@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import re
@@ -11,10 +12,15 @@ import socket
 import sys
 import time
 from pathlib import Path
+from unittest import mock
 
 import frames
 import pytest
+import stored
 from frames import CallInfo, Parked, Raised, Woken, WorkerProcess
+
+from concoord._host.classes import Classes, HostedClass
+from concoord._host.objects import Objects
 
 ACCOUNT, HOOKED = "stored.Account", "stored.Hooked"
 LOST, WAKE, CANCEL = "__concoordlost__", "__concoordwake__", "__concoordcancel__"
@@ -379,16 +385,27 @@ def test_large_object_with_a_set_is_loaded_only_by_checkpoints_that_save_it(capf
     assert capfd.readouterr().err.count("'large' of stored.Account has more than 2 MiB") == 1
 
 
-def test_few_large_objects_with_sets_make_a_checkpoint_due() -> None:
-    with WorkerProcess(ACCOUNT) as worker:
-        worker.apply(*(call(it, how, 2 << 20) for it in range(5) for how in ("fill", "tag")))
-        worker.checkpoint()
-        forget_growth(worker)
-        for name in range(5):
-            assert not worker.is_checkpoint_due
-            worker.apply(call(name, "swap"))
-            look(worker, name)
-        assert worker.is_checkpoint_due
+def test_few_large_objects_with_sets_make_a_checkpoint_due_after_a_rest(
+    monkeypatch, tmp_path
+) -> None:
+    records = mock.Mock(cache_limit=(10, True), get=lambda _, keys: [None] * len(keys))
+    records.encode_changes.return_value = b""
+    objects = Objects(Classes({ACCOUNT: HostedClass(ACCOUNT, stored.Account)}), records)
+
+    def change(count: int, now: int) -> bool:
+        """Return whether a checkpoint is due, and make one that takes a second."""
+        monkeypatch.setattr("concoord._host.objects._real_time", lambda: now)
+        for key in [(ACCOUNT, str(name)) for name in range(count)]:
+            objects.change(key)
+            objects.replace(key, stored.Account())
+            objects.changed[key].instance.fill(3 << 19)
+        monkeypatch.setattr("concoord._host.objects._real_time", itertools.count(now).__next__)
+        with (tmp_path / "changes").open("wb") as file:
+            objects.save(now, file.fileno(), file.fileno())
+        return objects.take_checkpoint_due()
+
+    change(5, now=0)
+    assert [change(5, now=10), change(4, now=30), change(5, now=50)] == [False, False, True]
 
 
 def test_signal_with_a_handler_does_not_end_an_idle_worker() -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import collections
 import gc
 import itertools
+import os
 import sys
 from typing import TYPE_CHECKING
 
@@ -52,10 +53,13 @@ CHANGED_MIN = 16
 
 CHANGED_FACTOR_MAX = 10
 """The limit is `CHANGED_MAX` for each MiB of changed resident objects, up to this many MiB. They
-take as long to write, and should not be written more often than the small ones need."""
+are slow to write, so more must change first."""
 
 RELOADED_MAX = 4
 """More changed resident objects with sets make a checkpoint due, since each prolongs it."""
+
+REST_FACTOR = 10
+"""But only after this many times the duration of the last one: the same objects may stay in use."""
 
 PAGE_KEYS = 1000
 
@@ -80,9 +84,10 @@ class Objects:
         self._changed_size = self._changed_resident_size = 0
         self._reloaded = 0
         """How many changed resident objects the next checkpoint must load again."""
+        self._rests_until = 0.0
         self._is_checkpoint_due = False
         self._resident: dict[Key, Loaded] = {}
-        """The objects that are never evicted: the large ones, and those of that size with sets."""
+        """The objects that are never evicted: those above 1 MiB."""
         self._cache: collections.OrderedDict[Key, Loaded] = collections.OrderedDict()
         self._cache_size = 0
         self._limit, self._limit_is_count = records.cache_limit
@@ -144,7 +149,8 @@ class Objects:
             self._changed_resident_size += loaded.size
             if not loaded.is_large:
                 self._reloaded += 1
-                self._is_checkpoint_due |= self._reloaded > RELOADED_MAX
+                has_rested = _real_time() >= self._rests_until
+                self._is_checkpoint_due |= has_rested and self._reloaded > RELOADED_MAX
         count = len(self.changed)
         factor = min(self._changed_resident_size // LARGE_BYTES, CHANGED_FACTOR_MAX)
         are_many = count % CHANGED_MAX == 0 and count >= factor * CHANGED_MAX
@@ -202,7 +208,7 @@ class Objects:
 
         Return the id of the process that does so, or 0 if they are written. `saved` must follow.
         """
-        self._fetched, failures = {}, []
+        self._fetched, failures, start = {}, [], _real_time()
         self._changed_size = self._changed_resident_size = self._reloaded = 0
         changed, self.changed = self.changed, {}
         with _waits.separate():
@@ -235,6 +241,7 @@ class Objects:
         if not process:
             report(write, to, status)
         self._records.hand_over(number)
+        self._rests_until = start + (1 + REST_FACTOR) * (_real_time() - start)
         return process
 
     def report_progress(self, count: int, *, is_slow: bool = False) -> None:
@@ -341,6 +348,11 @@ class Objects:
 
     def _size_in_cache(self, loaded: Loaded) -> int:
         return 1 if self._limit_is_count else OBJECT_BYTES + BYTES_FACTOR * loaded.size
+
+
+def _real_time() -> float:
+    """Return seconds. In a worker, the module `time` has the time of the log."""
+    return os.times().elapsed
 
 
 def _warn_of_pause(key: Key) -> None:
