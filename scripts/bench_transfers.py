@@ -144,6 +144,8 @@ class ConCoord:
         command += ["--method", "transfer", "--args", '["{other}", 1]', "--names", self._accounts]
         output, used_us = run(*command, "--clients", clients, "--seconds", seconds)
         result = json.loads(output)
+        if result["unknown"]:
+            sys.exit(f"{result['unknown']} transfers got no reply in time")
         return Figures(result["calls_per_second"], 0, used_us / result["calls"])
 
     def balances(self) -> list[int]:

@@ -166,7 +166,7 @@ impl<'a> Checker<'a> {
                         }
                         own.push(item);
                         self.appends.insert(item, Append { line, list, previous, is_last: true });
-                        if transaction.outcome != Outcome::Aborted {
+                        if !must_abort(transaction) {
                             lists.entry(list).or_default().items.push(item);
                         }
                     }
@@ -185,7 +185,7 @@ impl<'a> Checker<'a> {
             let anomaly = match self.appends.get(&item).filter(|append| append.list == list) {
                 None => Anomaly::UnknownItem { line, item },
                 Some(_) if !seen.insert(item) => Anomaly::DuplicateItem { line, item },
-                Some(append) if self.history[append.line].outcome == Outcome::Aborted => {
+                Some(append) if must_abort(&self.history[append.line]) => {
                     Anomaly::AbortedRead { line, item }
                 }
                 Some(Append { previous: Some(previous), .. }) if !seen.contains(previous) => {
@@ -306,4 +306,9 @@ fn shortest_cycle(earlier: &Graph, start: usize) -> Option<Vec<(usize, Dependenc
         line = next[&line].0;
     }
     Some(cycle)
+}
+
+/// Whether a transaction must have no effect. One with a failing step aborts even without a reply.
+fn must_abort(transaction: &ListTransaction) -> bool {
+    transaction.outcome == Outcome::Aborted || transaction.request.contains(&Step::Fail)
 }

@@ -37,6 +37,10 @@ impl Workload for Bank {
         Request::Transfer { number: number.cast_signed(), from, to, amount }
     }
 
+    fn is_read_only(request: &Request) -> bool {
+        matches!(request, Request::Read)
+    }
+
     fn as_method(request: &Request) -> Call {
         match *request {
             Request::Transfer { number, from, to, amount } => {

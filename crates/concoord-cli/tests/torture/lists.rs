@@ -50,14 +50,17 @@ impl Workload for Lists {
         steps
     }
 
+    fn is_read_only(steps: &Vec<Step>) -> bool {
+        steps.iter().all(|step| matches!(step, Step::Read { .. }))
+    }
+
     fn as_method(steps: &Vec<Step>) -> Call {
-        let is_read_only = steps.iter().all(|step| matches!(step, Step::Read { .. }));
         let encode = |step| {
             let (list, method, arguments) = parts(step);
             let (list, method) = (Value::Str(list.to_string()), Value::Str(method.into()));
             Value::List(vec![list, method, Value::List(arguments)])
         };
-        let method = if is_read_only { "run_reads" } else { "run" };
+        let method = if Self::is_read_only(steps) { "run_reads" } else { "run" };
         Call::new(&parts(&steps[0]).0, method, steps.iter().map(encode).collect())
     }
 

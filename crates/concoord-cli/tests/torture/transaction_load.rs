@@ -32,6 +32,8 @@ pub(crate) trait Workload: 'static {
     /// Chooses the transaction with this number. The numbers count from 0.
     fn choose(number: u64, random: &mut Random) -> Self::Request;
 
+    fn is_read_only(request: &Self::Request) -> bool;
+
     /// The request as a single call of an atomic or read-only method.
     fn as_method(request: &Self::Request) -> Call;
 
@@ -107,6 +109,8 @@ struct Shared<W: Workload> {
     started: AtomicU64,
     /// Replies per client.
     answered: [AtomicU64; CLIENTS],
+    /// Whether a write has committed as a transaction of the client, and one as a method.
+    has_written: [AtomicBool; 2],
     history: Mutex<History<W>>,
     failed: OnceLock<String>,
 }
@@ -123,6 +127,7 @@ impl<W: Workload> TransactionLoad<W> {
             stop: AtomicBool::new(false),
             started: AtomicU64::new(0),
             answered: Default::default(),
+            has_written: Default::default(),
             history: Mutex::default(),
             failed: OnceLock::new(),
         });
@@ -152,7 +157,10 @@ impl<W: Workload> TransactionLoad<W> {
 
     /// Ends the load and judges it. Returns its figures, or panics.
     pub(crate) fn finish(mut self, faults: u64) -> serde_json::Value {
-        until("the history is long enough", || self.shared.history().len() >= TRANSACTIONS_MIN);
+        until("the history is long enough", || {
+            self.check();
+            self.shared.history().len() >= TRANSACTIONS_MIN
+        });
         self.shared.stop.store(true, Relaxed);
         for client in self.clients.drain(..) {
             client.join().expect("a client does not panic");
@@ -168,7 +176,8 @@ impl<W: Workload> TransactionLoad<W> {
         let caller = Caller::new(W::KIND, &self.shared.setup.bootstrap, TIMEOUTS[0]);
         let verdict = W::judge(&mut history, &caller);
         let verdict = verdict.unwrap_or_else(|anomalies| panic!("{anomalies}"));
-        assert!(0 < aborted && aborted < ends.len(), "{aborted} of {} aborted", ends.len());
+        let has_written = self.shared.has_written.each_ref().map(|it| it.load(Relaxed));
+        assert!(aborted > 0 && has_written == [true; 2], "{aborted} aborted; {has_written:?}");
         serde_json::json!({
             "faults": faults,
             "ok": ends.len(),
@@ -199,9 +208,9 @@ impl<W: Workload> Shared<W> {
         while !self.stop.load(Relaxed) && self.failed.get().is_none() {
             thread::sleep(Duration::from_millis(random.below(PAUSE_MS)));
             let request = W::choose(self.started.fetch_add(1, Relaxed), &mut random);
-            let start = self.now();
+            let (start, is_method) = (self.now(), random.chance(50));
             let result = match sending {
-                Sending::Atomically if random.chance(50) => caller.call(&W::as_method(&request)),
+                Sending::Atomically if is_method => caller.call(&W::as_method(&request)),
                 Sending::Atomically => caller.transact(&W::as_steps(&request)),
                 Sending::OneByOne => caller.call_each(&W::as_steps(&request)),
             };
@@ -220,6 +229,9 @@ impl<W: Workload> Shared<W> {
             };
             if !matches!(outcome, Outcome::Unknown) {
                 self.answered[client].fetch_add(1, Relaxed);
+            }
+            if matches!(outcome, Outcome::Committed(_)) && !W::is_read_only(&request) {
+                self.has_written[usize::from(is_method)].store(true, Relaxed);
             }
             self.history().push(Transaction { client, request, start, end, outcome });
         }

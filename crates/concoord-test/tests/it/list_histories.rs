@@ -49,8 +49,10 @@ fn serial_history_has_no_anomaly() {
 
 #[test]
 fn aborted_read_is_detected() {
-    let history = [ended(&[append(X, 1), Step::Fail], Aborted), done(&[read(X)], &[&[1]])];
-    assert_eq!(check_lists(&history), [Anomaly::AbortedRead { line: 1, item: 1 }]);
+    for outcome in [Aborted, Unknown] {
+        let history = [ended(&[append(X, 1), Step::Fail], outcome), done(&[read(X)], &[&[1]])];
+        assert_eq!(check_lists(&history), [Anomaly::AbortedRead { line: 1, item: 1 }]);
+    }
 }
 
 #[test]
