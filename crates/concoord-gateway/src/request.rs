@@ -1,5 +1,6 @@
 //! Reads the query and the headers of a request.
 
+use hyper::Method;
 use hyper::http::request::Parts;
 
 use crate::problem::{Problem, ProblemKind};
@@ -28,8 +29,11 @@ pub(crate) fn parameters_and<const N: usize>(
             Some((_, slot @ None)) => *slot = Some(value.into_owned()),
             None if accept(&name, &value) => {}
             _ => {
-                let text =
+                let mut text =
                     format!("the parameter {name:?} is repeated, or is not one of {names:?}");
+                if head.method == Method::POST {
+                    text.push_str("; the arguments of a method go into the body");
+                }
                 return Err(ProblemKind::BadRequest.with(text));
             }
         }

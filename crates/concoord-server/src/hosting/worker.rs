@@ -5,6 +5,7 @@
 //! [`worker_switch`](crate::hosting::worker_switch) switches to other code.
 
 mod migrated_process;
+mod output;
 mod process;
 mod state_pipes;
 mod supervisor;

@@ -170,7 +170,7 @@ class Host(abc.ABC):
         except BaseException as error:
             # Includes SystemExit, since the process also hosts other objects.
             where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
-            sys.stderr.write(f"{where}:\n{_traceback.text(error)}\n")
+            sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
 
 
 def removed_error(name: str) -> Exception:

@@ -357,8 +357,8 @@ def _real_time() -> float:
 
 def _warn_of_pause(key: Key) -> None:
     sys.stderr.write(
-        f"{_described(key)} has more than {PAUSE_BYTES >> 20} MiB and contains a set, so hosted "
-        "calls wait whenever it is saved: use a dict in place of the set, or split the object\n"
+        f"WARNING: {_described(key)} has more than {PAUSE_BYTES >> 20} MiB and contains a set, so "
+        "hosted calls wait whenever it is saved: use a dict in place of the set, or split it\n"
     )
 
 

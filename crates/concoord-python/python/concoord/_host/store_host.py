@@ -556,4 +556,5 @@ class StoreHost(Host):
 
 
 def _report_dropped(work: str) -> None:
-    sys.stderr.write(f"dropped {work}: workers crashed there {_waits.SKIPS_MAX} times in a row\n")
+    reason = f"workers crashed there {_waits.SKIPS_MAX} times in a row"
+    sys.stderr.write(f"WARNING: dropped {work}: {reason}\n")

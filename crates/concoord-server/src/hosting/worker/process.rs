@@ -20,12 +20,13 @@ use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use super::output::{Tail, log};
 use super::state_pipes::{self, StatePipes};
 use crate::hosting::python_process;
 use crate::hosting::record_service::WorkerTables;
@@ -36,12 +37,6 @@ use crate::task::Task;
 
 /// How long to wait for the exit status and the last output of a worker that has closed its socket.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Number of the last lines of standard error that an error message quotes.
-const TAIL_LINES: usize = 12;
-
-/// Maximum length of a line of output, in bytes. A longer line is split.
-const LINE_BYTES_MAX: usize = 4 << 10;
 
 /// Why the objects could not be loaded or migrated, as a sentence for operators.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +60,7 @@ pub(super) struct Process {
     pub(super) writer: OwnedWriteHalf,
     pub(super) states: RefCell<StatePipes>,
     /// The last lines of its standard error.
-    pub(super) tail: Rc<RefCell<Vec<String>>>,
+    pub(super) tail: Rc<Tail>,
     /// What it has found wrong with the methods in the files of this host.
     pub(super) warnings: Vec<String>,
     /// Tasks that copy standard output and standard error to the log.
@@ -260,7 +255,7 @@ impl Process {
         // Children of the worker may keep the pipes open.
         let read = async { tokio::join!(stdout.finished(), stderr.finished()) };
         let _late = timeout(LAST_OUTPUT_TIMEOUT, read).await;
-        with_output(ended, &self.tail.borrow().join("\n"))
+        self.tail.append_to(ended)
     }
 }
 
@@ -268,11 +263,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill_group();
     }
-}
-
-/// Appends the last output of a worker to the description of its end.
-pub(super) fn with_output(ended: String, tail: &str) -> String {
-    if tail.is_empty() { ended } else { format!("{ended}; its last output: {tail}") }
 }
 
 pub(super) fn describe(ended: io::Result<std::process::ExitStatus>) -> String {
@@ -363,7 +353,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
     if let Some(Err(error)) = child.id().map(concoord_os::kill_first_without_memory) {
         tracing::debug!("the kernel may kill the replica instead of its worker: {error}");
     }
-    let tail = Rc::new(RefCell::new(Vec::new()));
+    let tail = Rc::default();
     let stdout = child.stdout.take().expect("it is piped");
     let stderr = child.stderr.take().expect("it is piped");
     let logs = [Task::spawn(log(stdout, None)), Task::spawn(log(stderr, Some(Rc::clone(&tail))))];
@@ -391,36 +381,4 @@ fn tunables() -> OsString {
     }
     tunables.push(HUGE_PAGES);
     tunables
-}
-
-/// Copies the output of a worker to the log, line by line, and the last lines to `tail`.
-async fn log(pipe: impl AsyncRead + Unpin, tail: Option<Rc<RefCell<Vec<String>>>>) {
-    let mut reader = Reader::new(pipe);
-    loop {
-        let ended = reader.fill().await.is_err();
-        while let Some(line) = take_line(&mut reader.pending, ended) {
-            tracing::info!(target: "worker", "{line}");
-            if let Some(tail) = &tail {
-                let mut tail = tail.borrow_mut();
-                if tail.len() == TAIL_LINES {
-                    tail.remove(0);
-                }
-                tail.push(line);
-            }
-        }
-        if ended {
-            return;
-        }
-    }
-}
-
-fn take_line(from: &mut BytesMut, ended: bool) -> Option<String> {
-    let end = from.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
-    let line = match end {
-        Some(end) => from.split_to(end + 1),
-        None if from.len() >= LINE_BYTES_MAX => from.split_to(LINE_BYTES_MAX),
-        None if ended && !from.is_empty() => from.split(),
-        None => return None,
-    };
-    Some(String::from_utf8_lossy(&line).trim_end().to_owned())
 }

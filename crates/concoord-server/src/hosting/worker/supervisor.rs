@@ -20,7 +20,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::process::{Process, describe, next, with_output};
+use super::process::{Process, describe, next};
 use super::state_pipes::{self, StatePipes, decode_changes};
 use crate::fail_point::{before_worker_event, maybe_abort};
 use crate::hosting::record_service::WorkerTables;
@@ -144,7 +144,7 @@ impl Host {
             reason = self.check_timeouts(states) => return reason,
             ended = child.wait() => describe(ended),
         };
-        with_output(ended, &tail.borrow().join("\n"))
+        tail.append_to(ended)
     }
 
     /// Sends requests. Returns when the worker can't be written to or must be replaced.
