@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
+import functools
 import os
 import random
 import threading
@@ -37,10 +38,14 @@ class Model:
         self.running = []
 
     def call(self, name, method, program):
+        is_new = name not in self.objects
         self.objects.setdefault(name, {"notes": [], "timers": [], "is_removed": False})
         self.running.append(name)
         try:
             getattr(self, method)(name, program)
+        except Overdrawn:
+            self.objects[name]["is_removed"] |= is_new and method == "run_atomic"
+            raise
         finally:
             self.running.pop()
             if self.objects[name]["is_removed"] and name not in self.running:
@@ -142,6 +147,36 @@ def test_failing_methods_leave_what_a_model_with_copies_leaves(seed: int) -> Non
                 NAMES, apply(*(call(name, "look") for name in NAMES)), strict=True
             ):
                 assert (own_name, notes) == (name, model.objects.get(name, {}).get("notes", []))
+
+
+class Order:
+    def __init__(self):
+        concoord.call_later(1, "expire")
+
+    @concoord.atomic
+    def expire(self):
+        concoord.get(Account, "expired").deposit(1)
+
+    @concoord.atomic
+    def pay(self):
+        raise Overdrawn
+
+    @functools.wraps(expire)
+    def expire_and_fail(self):
+        self.expire()
+        raise Overdrawn
+
+
+def test_failing_atomic_method_leaves_neither_its_new_object_nor_its_timers() -> None:
+    objects = LocalObjects(Order, Account)
+    with pytest.raises(Overdrawn):
+        objects.get(Order, "unknown").pay()
+    assert objects._host.wake_at() is None
+    assert objects.names(Order) == []
+    # Here a decorator fails, after the atomic method has changed another object.
+    with pytest.raises(Overdrawn):
+        objects.get(Order, "known").expire_and_fail()
+    assert (objects.names(Order), objects.names(Account)) == (["known"], ["expired"])
 
 
 def test_failure_wakes_no_call_and_waiting_is_no_failure() -> None:

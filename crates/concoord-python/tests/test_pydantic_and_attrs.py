@@ -180,6 +180,13 @@ def test_method_does_not_run_with_an_invalid_model(shop: Any, value: Any, expect
     assert shop.all() == []
 
 
+def test_call_with_an_invalid_model_creates_no_object(cluster: Cluster) -> None:
+    with concoord.proxy_for(Shop)(cluster.address, name="refused") as shop:
+        with pytest.raises(pydantic.ValidationError):
+            shop.keep(Item.model_construct(name=""))
+        assert not concoord.exists(shop)
+
+
 def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         shop.keep(Item.model_construct(name=""))

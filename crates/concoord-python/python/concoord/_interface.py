@@ -20,6 +20,7 @@ CREATE = "__concoordcreate__"
 REMOVE = "__concoordremove__"
 """The method that removes an object."""
 READ_ONLY = "__concoord_readonly__"
+ATOMIC = "__concoord_atomic__"
 
 COMMAND = "_concoord_command"
 """The name of the parameter through which a method learns its caller. Clients do not see it."""

@@ -8,6 +8,7 @@ takes work:
 3. If the method succeeds, the savepoint around it takes over these pickles.
 4. If it raises, the pickles are loaded into the same objects. These still count as changed, so all
    replicas load them again at the next checkpoint, whatever their caches were.
+5. If its call has created its object, that is removed again.
 
 A crash needs no undo: the cluster skips the whole step, and the next worker never runs it.
 
@@ -31,6 +32,7 @@ from concoord._host.fencing_host import FencingHost
 from concoord._host.host import removed_error
 from concoord._host.saved_object import SavedObject
 from concoord._host.state import describe
+from concoord._interface import ATOMIC
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -85,6 +87,8 @@ class AtomicHost(FencingHost):
         self._used: set[Key] = set()
         self._detached = self._ended, 0
         """A list of ended calls, and how many of their results are copies."""
+        self._kept_depth: int | None = None
+        """How many savepoints were around the last atomic method that has returned."""
         self._is_creating = False
         self.may_create = True
         """False while a quota refuses new objects to the current step."""
@@ -111,6 +115,18 @@ class AtomicHost(FencingHost):
             return super()._create(key, *args, **kwargs)
         finally:
             self._is_creating = False
+
+    def _create_and_call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        is_atomic = hasattr(self._classes[key[0]].callables.get(method), ATOMIC)
+        is_new, self._kept_depth = self._peek(key) is None, None
+        try:
+            return super()._create_and_call(key, method, *args, **kwargs)
+        except BaseException as error:
+            # A decorator around the atomic method may raise after that has kept its changes.
+            is_undone = _is_failure(error) and self._kept_depth != len(self._savepoints)
+            if is_new and is_atomic and is_undone:
+                self.remove(*key)
+            raise
 
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
@@ -141,7 +157,9 @@ class AtomicHost(FencingHost):
             _check_result(result if is_for_client else None)
             return result
 
-        return self._with_savepoint(key, run, _is_failure)
+        result = self._with_savepoint(key, run, _is_failure)
+        self._kept_depth = len(self._savepoints)
+        return result
 
     def _can_wait(self) -> bool:
         is_clients_call = _waits.current().command is not None and not self._callers

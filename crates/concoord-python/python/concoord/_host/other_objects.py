@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 from concoord._host import determinism
 from concoord._host import version as _version
 from concoord._host import waits as _waits
+from concoord._interface import ATOMIC
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -84,6 +85,7 @@ def atomic(method: F) -> F:
             return method(*args, **kwargs)
         return _current("concoord.atomic").run_atomic(run, lambda: method(*args, **kwargs))
 
+    setattr(run, ATOMIC, True)
     return cast("F", run)
 
 

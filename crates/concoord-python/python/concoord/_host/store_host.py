@@ -30,6 +30,7 @@ from concoord._host.state import fork, open_pipe
 from concoord._host.strikes import Strikes
 from concoord._interface import INIT
 from concoord._json.results import plain_outcome
+from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -153,14 +154,25 @@ class StoreHost(Host):
         self._call_lost_hook(key)
 
     def method(self, class_name: str, name: str, method: str) -> Any:
-        """Return a method of the object of this step. Create the object if it does not exist."""
+        """Return a method of the object of this step. Its call creates the object, if need be."""
         hosted = self._classes[class_name]
         # The log contains a read if that acknowledges replies.
         if method in hosted.changing_nothing:
             return self.method_for_read(class_name, name, method)
         if self._current is None or self._current[1].instance is None or method == INIT:
-            return super().method(class_name, name, method)
+            # The arguments are not decoded yet. If they are refused, nothing may be created.
+            is_known = method in hosted.callables or method == INIT
+            call = functools.partial(self._create_and_call, (class_name, name), method)
+            return call if is_known else None
         return hosted.method(self._current[1].instance, method)
+
+    def _create_and_call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            function = super().method(*key, method)
+        except (BlockingReturn, UnblockingReturn) as error:
+            message = f"the constructor of {key[0]} can't raise {type(error).__name__}"
+            raise RuntimeError(message) from error
+        return function(*args, **kwargs)
 
     def take_ended(self) -> list[tuple[int, int, Any]]:
         """Return the parked calls that ended: session, sequence number, result or exception."""
