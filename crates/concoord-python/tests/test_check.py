@@ -76,6 +76,19 @@ VARIANTS = [
     ("generator method", "plain data", "def _g(_): yield\ndef f(self):\n self.rest = self._g()"),
     ("alias", "@readonly", "@concoord.readonly\ndef f(self):\n x = self.items\n x.sort()"),
     ("guard", "in a timer", "def __concoord_guards__(self, token):\n return self.items.pop()"),
+    (
+        "timer in a read",
+        "@readonly",
+        "@concoord.readonly\ndef f(self): concoord.call_later(1, 'f')",
+    ),
+    ("removal in a read", "@readonly", "@concoord.readonly\ndef f(self): concoord.remove_self()"),
+    ("token in a read", "@readonly", "@concoord.readonly\ndef f(self): concoord.fencing_token()"),
+    (
+        "get in a timer",
+        "@concoord.atomic",
+        "@concoord.atomic\ndef f(self): concoord.call_later(1, 'g')\n"
+        "def g(self): self.h()\ndef h(self): concoord.get(Shop)",
+    ),
     ("helper", "@readonly", "def g(self): self.n = 1\n@concoord.readonly\ndef f(self): self.g()"),
 ]
 HARMLESS = [
@@ -155,6 +168,17 @@ def test_lost_hook_is_a_note_that_changes_neither_exit_code_nor_findings(capsys)
         assert problem.startswith(f"shop.py:{line}: note: ")
         assert "every object of Shop is loaded and written whenever any client ends" in problem
         assert "concoord.call_when_lost" in remedy
+
+
+def test_get_is_a_note_only_where_no_atomic_method_leads(capsys):
+    line = write_shop(
+        "@concoord.atomic\ndef f(self): self.g(), concoord.call_later(1, 'f')\n"
+        "def g(self): concoord.get(Shop).h()\ndef h(self): concoord.get(Shop)\n"
+        "def forgotten(self): concoord.get(Shop)"
+    )
+    assert main(["shop.Shop"]) == 0
+    problem, _ = capsys.readouterr().err.splitlines()
+    assert problem.startswith(f"shop.py:{line}: note: concoord.get fails in forgotten")
 
 
 def test_comment_silences_a_note(capsys):

@@ -18,6 +18,8 @@ from concoord._json.methods import JsonMethods
 from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from concoord._host.classes import Classes
     from concoord._host.waits import Key, Parked, Timer
 
@@ -34,6 +36,8 @@ class Host(abc.ABC):
         self._draws = determinism.draws
         self.end = determinism.end
         self.passes_commands = any(hosted.with_command for hosted in classes.values())
+        self.on_failure: Callable[[BaseException], object] = lambda _: None
+        """Gets the exception of each timer or hook, after it was logged."""
 
     @abc.abstractmethod
     def _enter(self, key: Key) -> Any:
@@ -171,6 +175,7 @@ class Host(abc.ABC):
             # Includes SystemExit, since the process also hosts other objects.
             where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
             sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
+            self.on_failure(error)
 
 
 def removed_error(name: str) -> Exception:

@@ -64,6 +64,8 @@ class LocalObjects:
             self._host = TransactionHost(hosted, cast("Any", _EmptyStore()))
         self._host.first_token = lambda: self._step
         self._host.running_caller = lambda: self._running
+        self._failures: list[BaseException] = []
+        self._host.on_failure = self._failures.append
 
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
@@ -92,7 +94,10 @@ class LocalObjects:
         return _Transaction(self)
 
     def advance(self, seconds: float = 0, **units: float) -> None:
-        """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`."""
+        """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`.
+
+        Then raise the first exception of a timer or hook, if there was one. A replica only logs it.
+        """
         passed = datetime.timedelta(seconds=seconds, **units)
         if passed < datetime.timedelta():
             message = "time can't go back"
@@ -108,13 +113,24 @@ class LocalObjects:
                 # A timer that sets itself again at once must let time pass.
                 due = due if due is None else max(due, self._clock_ms + 1)
         self._clock_ms = end_ms
+        self._raise_failure()
 
     def end_session(self) -> None:
-        """End the session of `caller`: release its locks, and make its `call_when_lost` calls."""
+        """End the session of `caller`: release its locks, and make its `call_when_lost` calls.
+
+        Then raise the first exception of a timer or hook, as `advance` does.
+        """
         with _Isolated(self._host):
             self._begin(None, "")
             self._host.end_session(self.caller.session)
             self._host.take_ended()
+        self._raise_failure()
+
+    def _raise_failure(self) -> None:
+        if self._failures:
+            first = self._failures[0]
+            self._failures.clear()
+            raise first
 
     def _key(self, cls: type, name: str) -> Key:
         if cls not in self._names:

@@ -3,7 +3,8 @@
 The check reads the class and all definitions that it reaches, and applies the rules of
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 
-A note is about code that is correct but slow. Notes go to standard error, and affect no exit code.
+A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
+code.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from concoord._host import signatures, waits
 from concoord._host.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.load import LoadError, load_class
 from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
+from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import EFFECTS, REMEDIES, assignments, faults
 from concoord._tools.program import Program, file_of, is_local
 
@@ -75,6 +77,8 @@ def check(cls: type) -> list[Finding]:
         for rule, problem in faults(program, node)
         for finding in _report(program, node, rule, problem)
     ]
+    for node, problem in Gets(program).failing():
+        found += _report(program, node, "atomic", problem)
     for method, rule, problem in signatures.faults(cls):
         node = [*program.members(program.classes, method), *program.classes][0]
         found += _report(program, node, rule, problem)
@@ -87,8 +91,10 @@ def check(cls: type) -> list[Finding]:
 
 
 def _notes(cls: type) -> Iterator[Finding]:
+    program = Program(cls)
+    for node, problem in Gets(program).doubtful():
+        yield from _report(program, node, "atomic", problem)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
-        program = Program(cls)
         problem = (
             f"note: because of {LOST_HOOK}, every object of {cls.__name__} is loaded and written "
             "whenever any client ends"

@@ -36,6 +36,7 @@ REMEDIES = {
     "shared": "Create the value in __init__, and store it in an attribute of self.",
     "default": "Use None as the default, and create the value in the function.",
     "readonly": "Remove @readonly, or make the change in another method.",
+    "atomic": "Add @concoord.atomic to the method that the client or timer calls.",
     "guard": "Make the change in another method, or in a timer.",
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
@@ -78,6 +79,7 @@ STORING_METHODS = r"append(left)? | add | insert | setdefault | put"
 CHANGING_METHODS = rf"""{STORING_METHODS} | extend(left)? | (\w+_)?update | pop(left|item)? | remove
     | discard | clear | sort | reverse | rotate | subtract | move_to_end"""
 CHANGING_FUNCTIONS = r"next | (set|del)attr | heapq\.heap\w+ | bisect\.insort\w* | random\.shuffle"
+CHANGING_CALLS = r"concoord\.(remove(_self)?|fencing_token|call_later|call_when_lost|cancel_later)"
 PICKLE_HOOKS = (SNAPSHOT, "__getstate__", "__reduce__", "__reduce_ex__")
 
 Fault = tuple[str, str]
@@ -155,6 +157,8 @@ def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:
 
 def _changes_self(program: Program, node: ast.AST, seen: set[ast.AST]) -> bool:
     match node:
+        case ast.Call(function) if _matches(CHANGING_CALLS, program.resolve(function)):
+            return True
         case ast.Call(ast.Attribute(ast.Name("self"), name)):
             for method in program.members(_classes(program, node), name):
                 nodes = [] if method in seen else ast.walk(method)

@@ -1,0 +1,71 @@
+"""Finds the uses of `concoord.get` that lack an atomic or read-only method around them."""
+
+from __future__ import annotations
+
+import ast
+from typing import TYPE_CHECKING
+
+from concoord._host.classes import CANCELLED_HOOK, LOST_HOOK
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from concoord._tools.program import Program
+
+MARKS = {"concoord.atomic", "concoord.readonly"}
+TIMERS = {"concoord.call_later", "concoord.call_when_lost"}
+
+
+class Gets:
+    """The methods of a class, and which of them may call each other."""
+
+    def __init__(self, program: Program) -> None:
+        """Read the methods. Those of a subclass hide those of its bases."""
+        self._program = program
+        nodes = [node for cls in reversed(program.classes) for node in cls.body]
+        self._methods = {it.name: it for it in nodes if isinstance(it, ast.FunctionDef)}
+        self._marked = {
+            name
+            for name, method in self._methods.items()
+            if MARKS.intersection(map(program.resolve, method.decorator_list))
+        }
+
+    def failing(self) -> Iterator[tuple[ast.AST, str]]:
+        """Yield the uses in plain methods that a timer or hook runs, each with its problem."""
+        for start in sorted({LOST_HOOK, CANCELLED_HOOK, *self._timers()}):
+            for name in self._reached([start], only_self=True):
+                problem = f"concoord.get fails when a timer or hook runs {start}: it is not atomic"
+                yield from ((node, problem) for node in self._uses(name))
+
+    def doubtful(self) -> Iterator[tuple[ast.AST, str]]:
+        """Yield the other uses that no marked method reaches. Another class may still do so."""
+        called = [it for name in self._marked for it in self._named_in(name, only_self=False)]
+        failing = dict(self.failing())
+        for name in self._methods.keys() - self._marked - self._reached(called, only_self=False):
+            problem = f"note: concoord.get fails in {name}, unless an atomic method calls that"
+            yield from ((node, problem) for node in self._uses(name) if node not in failing)
+
+    def _timers(self) -> Iterator[str]:
+        for node in (node for method in self._methods.values() for node in ast.walk(method)):
+            match node:
+                case ast.Call(function, [_, ast.Constant(str(name)), *_]):
+                    if self._program.resolve(function) in TIMERS:
+                        yield name
+
+    def _reached(self, names: Iterable[str], *, only_self: bool) -> set[str]:
+        """Return the plain methods among these, and those that they may call."""
+        found, pending = set(), list(names)
+        while pending:
+            name = pending.pop()
+            if name in self._methods and name not in self._marked and name not in found:
+                found.add(name)
+                pending += self._named_in(name, only_self=only_self)
+        return found
+
+    def _named_in(self, name: str, *, only_self: bool) -> list[str]:
+        nodes = [it for it in ast.walk(self._methods[name]) if isinstance(it, ast.Attribute)]
+        return [it.attr for it in nodes if not only_self or ast.unparse(it.value) == "self"]
+
+    def _uses(self, name: str) -> list[ast.AST]:
+        calls = [it for it in ast.walk(self._methods[name]) if isinstance(it, ast.Call)]
+        return [it for it in calls if self._program.resolve(it.func) == "concoord.get"]
