@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import datetime
+
 import pytest
+from frames import WorkerProcess
 
 import concoord
 from concoord.testing import LocalObjects
@@ -41,3 +44,36 @@ def test_local_objects_raise_the_exception_of_a_timer_once_the_time_has_passed()
     alarm.watch("_not_atomic")
     with pytest.raises(RuntimeError, match=r"@concoord\.atomic"):
         objects.end_session()
+
+
+class DynamicAlarm(Alarm):
+    def __getattr__(self, name):
+        if name != "dynamic":
+            raise AttributeError(name)
+        return self.ring
+
+
+def test_timer_needs_seconds_and_a_method_that_exists() -> None:
+    objects = LocalObjects(Alarm)
+    with pytest.raises(TypeError, match="needs seconds"):
+        objects.get(Alarm).set(datetime.timedelta(seconds=1), "ring")
+    with pytest.raises(AttributeError, match="Alarm has no method 'rung'"):
+        objects.get(Alarm).set(1, "rung")
+    with pytest.raises(AttributeError, match="Alarm has no method 'rung'"):
+        objects.get(Alarm, "new", first="rung")
+    assert (objects.names(Alarm), objects._host.wake_at()) == ([""], None)
+
+
+@pytest.mark.parametrize(("cls", "method"), [(Alarm, "stored"), (DynamicAlarm, "dynamic")])
+def test_timer_may_call_what_is_no_method_of_the_class(cls: type, method: str) -> None:
+    objects = LocalObjects(cls)
+    alarm = objects.get(cls, first=method)
+    alarm.set(1, method)
+    objects.advance(1)
+    assert alarm.ring() == 3
+
+
+def test_version_1_accepts_an_unknown_method() -> None:
+    with WorkerProcess("waiting.Alarm", version=1) as worker:
+        assert worker.call("set", 1, "rung") is None
+        assert "needs seconds" not in str(worker.call("set", datetime.timedelta(1), "set").error)

@@ -222,7 +222,8 @@ def test_parked_calls_timers_watches_and_locks_survive(site: Site) -> None:
         waiting = threads.submit(waiter.acquire)
         next(changes), next(changes)
         holder.add_later(3600)
-        assert "a timer will call 'ring'" in site.upgrade(FIXED.replace("ring", "bell"), code=8)
+        refusal = site.upgrade(FIXED.replace("ring", "bell"), code=8)
+        assert "a timer will call 'ring' of the Ledger object ''" in refusal
         site.upgrade(with_migration("self.add_later(0)"))
         until(lambda: holder.all() == ["timer"])
         # The first timer still exists.
@@ -445,3 +446,12 @@ def test_check_command_exits_with_14_for_findings(site: Site) -> None:
         process = site.command("dev", "check", "ledger.Ledger")
         output = process.communicate()
         assert process.returncode == code, output
+
+
+def test_timer_whose_method_the_old_class_lacks_blocks_no_upgrade(site: Site) -> None:
+    lines = "self.gone = print", "concoord.call_later(3600, 'gone')", "del self.gone"
+    site.write(0, with_method("mistake(self)", *lines))
+    site.start(0, "-o", "ledger.Ledger")
+    with concoord.connect(site.address()) as ledger:
+        ledger.mistake()
+    site.upgrade(FIXED)

@@ -152,7 +152,9 @@ class Timed:
         self.waiters = {}
 
     def broken(self):
-        call_later(1, "there_is_no_such_method")
+        self.gone = self.fail
+        call_later(1, "gone")
+        del self.gone
         call_later(1, "fail")
 
     def fail(self):
@@ -284,3 +286,8 @@ class FailingInit:
     @readonly
     def count(self):
         return self.recorded
+
+
+class Alarm:
+    def set(self, seconds, method):
+        call_later(seconds, method)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import os
 import sys
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from concoord._concoord import encode, running_caller
@@ -110,11 +111,21 @@ class AtomicHost(FencingHost):
         return super().blocking_outcome(error)
 
     def _create(self, key: Key, /, *args: Any, **kwargs: Any) -> Any:
-        self._is_creating = True
+        waits = _waits.current()
+        before, self._is_creating = waits.last_number, True
         try:
-            return super()._create(key, *args, **kwargs)
+            instance = super()._create(key, *args, **kwargs)
         finally:
             self._is_creating = False
+        # A constructor may set a timer before it stores the function in an attribute.
+        try:
+            for timer in waits.timers:
+                if timer.number > before:
+                    _check_method(key, instance, timer.method)
+        except AttributeError:
+            waits.stop_timers_after(before)
+            raise
+        return instance
 
     def _create_and_call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
         is_atomic = hasattr(self._classes[key[0]].callables.get(method), ATOMIC)
@@ -338,11 +349,10 @@ class AtomicHost(FencingHost):
             self._removed.append(key)
 
     def check_own_method(self, method: str) -> None:
-        """Raise an error if the class of the current object lacks that method."""
+        """Raise an error if the current object lacks that method. `_create` checks a new one."""
         key = self._changing()
-        if key is not None and not callable(getattr(self._classes[key[0]].cls, method, None)):
-            message = f"{key[0]} has no method {method!r:.200}"
-            raise AttributeError(message)
+        if key is not None and not self._is_creating:
+            _check_method(key, self._peek(key), method)
 
     def caller(self) -> Caller:
         """Return the client whose call is running."""
@@ -355,6 +365,17 @@ class AtomicHost(FencingHost):
             )
             raise RuntimeError(message)
         return Caller(*fields)
+
+
+def _check_method(key: Key, instance: object, method: str) -> None:
+    """Raise an error if an object certainly lacks a method. This runs no code of its class."""
+    cls = type(instance)
+    if hasattr(cls, method) or hasattr(cls, "__getattr__"):
+        return
+    is_dynamic = isinstance(cls.__getattribute__, FunctionType)
+    if not is_dynamic and method not in getattr(instance, "__dict__", ()):
+        message = f"{key[0]} has no method {method!r:.200}"
+        raise AttributeError(message)
 
 
 def _is_failure(error: BaseException) -> bool:

@@ -11,7 +11,7 @@ from concoord._host import waits as _waits
 from concoord._host.migration import MigrationError, check_attributes, check_waits, migrate
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Container, Iterator
 
     from concoord._host.waits import Key
 
@@ -36,12 +36,16 @@ def restoring(what: str = "the objects") -> Iterator[None]:
 
 
 def migrate_all(
-    objects: list[tuple[Key, Key, Any, Any]], state: Callable[[], Any], *, can_wake: bool
+    objects: list[tuple[Key, Key, Any, Any]],
+    state: Callable[[], Any],
+    lacked: Container[str] = (),
+    *,
+    can_wake: bool,
 ) -> None:
     """Migrate the objects that were just loaded and that share the current `Waits`. Check them.
 
     Each has its key, its key in the `Waits`, and a new object of its class. `state` returns all
-    that will be stored.
+    that will be stored. `lacked` has the methods of timers that the old class lacked.
     """
     waits, draws = _waits.current(), determinism.draws
     for key, key_in_waits, instance, _ in objects:
@@ -55,4 +59,5 @@ def migrate_all(
     by_name.check(state)
     for _, _, instance, new in objects:
         check_attributes(instance, new)
-    check_waits(waits, {key: instance for _, key, instance, _ in objects}, can_wake=can_wake)
+    named = {key_in_waits: (key[1], instance) for key, key_in_waits, instance, _ in objects}
+    check_waits(waits, named, lacked, can_wake=can_wake)

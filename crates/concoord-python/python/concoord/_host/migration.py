@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 from concoord import _traceback
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from concoord._host.waits import Waits
 
 MIGRATE = "__concoord_migrate__"
@@ -38,13 +40,20 @@ def check_attributes(old: Any, new: Any) -> None:
         raise MigrationError(message)
 
 
-def check_waits(waits: Waits, objects: dict[Any, Any], *, can_wake: bool) -> None:
-    """Raise an error if a timer or a parked call would be lost, or if the migration woke a call."""
+def check_waits(
+    waits: Waits, objects: dict[Any, tuple[str, Any]], lacked: Container[str], *, can_wake: bool
+) -> None:
+    """Raise an error if a timer or a parked call would be lost, or if the migration woke a call.
+
+    `objects` has names and instances. The old class lacked the methods in `lacked`, too.
+    """
     for timer in waits.timers:
-        if not hasattr(objects[timer.key], timer.method):
+        name, instance = objects[timer.key]
+        if timer.method not in lacked and not hasattr(instance, timer.method):
             message = (
-                f"a timer will call '{timer.method}', which the new class lacks: keep that method, "
-                f"or cancel the timer in {MIGRATE}. The same holds for calls of call_when_lost"
+                f"a timer will call '{timer.method}' of the {type(instance).__name__} object "
+                f"{name!r:.200}, but the new class lacks that method: keep it, or cancel the timer "
+                f"in {MIGRATE}. The same holds for calls of call_when_lost"
             )
             raise MigrationError(message)
     if not can_wake and any(key in objects for key in waits.keys_with_parked()):

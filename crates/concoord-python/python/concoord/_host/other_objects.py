@@ -49,6 +49,7 @@ def set_objects(objects: Objects | None) -> Objects | None:
     """Replace the objects that these functions use. Return the earlier ones."""
     global _objects
     before, _objects = _objects, objects
+    _waits.check_method = None if objects is None else objects.check_own_method
     return before
 
 

@@ -339,10 +339,12 @@ class StoreHost(Host):
         hosted = self._classes[class_name]
         classes = {self._classes[old].cls: new for old, new in renamed.items()}
 
-        def exported(name: str, record: tuple[int, bytes]) -> tuple[int, bytes]:
+        def exported(name: str, record: tuple[int, bytes]) -> tuple[int, bytes, set[str]]:
             with determinism.Apart(), _waits.separate(name):
-                value = Loaded.load(hosted, name, record[1]).value(hosted)
-                return record[0], Export(value, classes).dumps()
+                old = Loaded.load(hosted, name, record[1])
+                pickled = Export(old.value(hosted), classes).dumps()
+                methods = {timer.method for timer in old.waits.timers}
+                return record[0], pickled, {it for it in methods if not hasattr(old.instance, it)}
 
         def write(pipe: Pipe) -> None:
             header, *objects = found
@@ -378,7 +380,7 @@ class StoreHost(Host):
                 determinism.begin(upgrade, time_ms)
                 objects = [(key, OWN, new.instance, sample)]
                 state = functools.partial(new.value, hosted)
-                migrate_all(objects, state, can_wake=self.passes_commands)
+                migrate_all(objects, state, record[2], can_wake=self.passes_commands)
                 _waits.set_current(self._nobody)
             self._objects.overwrite(key, new)
         header, old = self._objects.header(class_name), Header.load(old_header)

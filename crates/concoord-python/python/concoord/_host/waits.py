@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import bisect
 import contextlib
+import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from concoord._host.version import is_old_worker
 from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn
 
@@ -238,6 +240,9 @@ class Waits:
         if not isinstance(method, str):
             message = "call_later needs the name of a method, as a str"
             raise TypeError(message)
+        if isinstance(seconds, datetime.timedelta) and not is_old_worker():
+            message = "call_later needs seconds, not a timedelta: pass its total_seconds()"
+            raise TypeError(message)
         due = min(self.clock + max(0, -int(-seconds * 1000 // 1)), DUE_MAX_MS)
         timer = Timer(due, self._next_number(), self.key, method, args, kwargs)
         bisect.insort(self._timers, timer, key=lambda each: each[:2])
@@ -327,6 +332,9 @@ def _leave_queue(parked: Parked) -> None:
 
 _current = Waits()
 
+check_method: Callable[[str], None] | None = None
+"""Raises an error if the current object lacks a method. Version 1 has no such check."""
+
 
 def current() -> Waits:
     """Return the `Waits` of the current step."""
@@ -360,8 +368,10 @@ def call_later(seconds: float, method: str, /, *args: Any, **kwargs: Any) -> int
     Use it in methods of replicated objects. All replicas make the call at the same place among the
     calls of clients. The time is that of the cluster's clock, which stands still while there is no
     leader. The call is never made with the current log entry, even if `seconds` is 0. Its result is
-    ignored.
+    ignored, and an exception is logged.
     """
+    if check_method is not None and isinstance(method, str):
+        check_method(method)
     return _current.set_timer(seconds, method, args, kwargs)
 
 
