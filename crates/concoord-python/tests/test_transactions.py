@@ -153,6 +153,27 @@ def test_each_call_has_its_caller_and_its_hosted_guard_is_checked_when_it_runs(p
     assert transact(place, lambda: guarded.deposit(4), guarded.get_balance) == [None, 4]
 
 
+def test_exists_and_remove_take_a_proxy(place) -> None:
+    ledger = place.ledger()
+    assert not concoord.exists(ledger)
+    ledger.deposit(1)
+    assert concoord.exists(ledger)
+    with pytest.raises(TransactionError, match=r"concoord\.exists can't be used"):
+        transact(place, lambda: concoord.exists(ledger))
+    assert transact(place, lambda: concoord.remove(ledger)) == [True]
+    assert concoord.remove(ledger) is False
+
+
+def test_mistakes_raise_the_same_with_and_without_a_cluster(place) -> None:
+    ledger = place.ledger()
+    with pytest.raises(TooLargeError, match="at most 1000 calls"):
+        transact(place, *[ledger.get_balance] * 1001)
+    with pytest.raises(AttributeError):
+        ledger.balance = 1
+    with pytest.raises(TypeError, match="token"):
+        ledger.guarded_by(ledger, None)
+
+
 def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
     place = Place(None)
     ledger = place.ledger("a")

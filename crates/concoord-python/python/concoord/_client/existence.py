@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast, overload
 
-from concoord._block import open_block
+from concoord._block import open_block, refuse_in_block
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import Proxy
+from concoord._in_process import InProcess
 from concoord._interface import REMOVE
 
 if TYPE_CHECKING:
@@ -25,7 +26,12 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
 
     This does not create the object. A built-in object in its initial state, such as a free lock or
     an empty map, does not exist, unless it was created with arguments or with the cluster.
+
+    In an atomic or read-only method, it takes a result of `concoord.get`.
     """
+    refuse_in_block("concoord.exists")
+    if isinstance(proxy, InProcess):
+        return proxy._concoord_exists()  # noqa: SLF001 - of this package
     client, class_name = _parts(proxy)
     if isinstance(proxy, Proxy):
         return bool(list(_search(client, class_name or client.default_class())))
@@ -51,8 +57,10 @@ def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
 
     Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable: its next call
-    finds a new object.
+    finds a new object. In an atomic method, it takes a result of `concoord.get`.
     """
+    if isinstance(proxy, InProcess):
+        return proxy._concoord_remove()  # noqa: SLF001 - of this package
     client, _ = _parts(proxy)
     if isinstance(proxy, Proxy):
         return cast("bool", client.call(REMOVE))

@@ -8,13 +8,14 @@ import functools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _findings
-from concoord._block import OTHER_SESSION, Block, open_block
+from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.callers import Caller
 from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy, detached
 from concoord._host.transactions import TransactionHost
+from concoord._in_process import InProcess
 from concoord._interface import CREATE, REMOVE, module_name
 from concoord._records import check_argument
 from concoord.exception import (
@@ -22,13 +23,12 @@ from concoord.exception import (
     ConflictError,
     FailedCall,
     FenceError,
+    TooLargeError,
     TransactionError,
     UnblockingReturn,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from concoord._block import Placeholder
     from concoord._host.host import Step
     from concoord._host.waits import Key
@@ -37,6 +37,9 @@ T = TypeVar("T")
 
 Guard = tuple["Key", int]
 """An object, and its fencing token."""
+
+TRANSACTION_CALLS_MAX = 1000
+"""The limit that replicas have."""
 
 
 class LocalObjects:
@@ -72,16 +75,18 @@ class LocalObjects:
         key = self._key(cls, name)
         if arguments:
             self._call(key, None, CREATE, **arguments)
-        return cast("T", _Proxy(cls, key, self._call))
+        return cast("T", _Proxy(self, cls, key))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
+        refuse_in_block("a search for objects")
         class_name, _ = self._key(cls, "")
         with _Isolated(self._host):
             return self._host.names(class_name, after, self._host.count(class_name), prefix)
 
     def exists(self, cls: type, name: str = "") -> bool:
         """Return whether an object exists."""
+        refuse_in_block("concoord.exists")
         with _Isolated(self._host):
             return self._host.exists(*self._key(cls, name))
 
@@ -164,14 +169,14 @@ class LocalObjects:
 
     def _execute(self, key: Key, guard: Guard | None, method: str, args: Any, kwargs: Any) -> Any:
         host = self._host
-        if method == REMOVE:
-            return host.remove(*key)
         self._running = dataclasses.astuple(self.caller)
         try:
             if guard is not None and not host.guards(*guard[0], guard[1]):
                 (class_name, name), token = guard
                 message = f"{class_name} {name!r} is no longer held with fencing token {token}"
                 raise FenceError(message)
+            if method == REMOVE:
+                return host.remove(*key)
             function = (host.creator if method == CREATE else host.method)(*key, method)
             if function is None:
                 message = f"{key[0]} has no public method '{method}'"
@@ -225,6 +230,9 @@ class _Transaction(Block):
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         if not isinstance(callee, tuple) or callee[0] is not self._objects:
             raise TransactionError(OTHER_SESSION)
+        if len(self._calls) == TRANSACTION_CALLS_MAX:
+            message = f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls"
+            raise TooLargeError(message)
         return self._add((*callee[1:], method, args, kwargs), callee[1], method)
 
     def _run(self, calls: list[Any]) -> Any:
@@ -236,17 +244,28 @@ def _check(part: Any) -> Any:
     return NotImplemented
 
 
-class _Proxy:
+class _Proxy(InProcess):
     """An object of `LocalObjects`."""
 
-    def __init__(
-        self, cls: type, key: Key, call: Callable[..., Any], guard: Guard | None = None
-    ) -> None:
-        self._class, self._key, self._call_object = cls, key, call
-        self._call = functools.partial(call, key, guard)
+    __slots__ = ("__weakref__", "_call", "_class", "_key", "_objects")
 
-    def _guarded_by(self, holder: _Proxy, token: int) -> _Proxy:
-        return _Proxy(self._class, self._key, self._call_object, (holder._key, token))
+    def __init__(
+        self, objects: LocalObjects, cls: type, key: Key, guard: Guard | None = None
+    ) -> None:
+        self._objects, self._class, self._key = objects, cls, key
+        self._call = functools.partial(objects._call, key, guard)  # noqa: SLF001 - of this module
+
+    def _guarded_by(self, holder: _Proxy, token: int | None = None) -> _Proxy:
+        if not isinstance(token, int):
+            message = f"guarded_by needs a fencing token, as an int, but the token is {token!r}"
+            raise TypeError(message)
+        return _Proxy(self._objects, self._class, self._key, (holder._key, token))
+
+    def _concoord_exists(self) -> bool:
+        return self._objects.exists(self._class, self._key[1])
+
+    def _concoord_remove(self) -> bool:
+        return cast("bool", self._call(REMOVE))
 
     def __getattr__(self, method: str) -> Any:
         if method.startswith("_") or not callable(getattr(self._class, method, None)):
