@@ -70,6 +70,10 @@ class Account:
     def _do_remove(self):
         concoord.remove_self()
 
+    def _do_remove_other(self, name):
+        other = concoord.get(Account, name)
+        self.notes += [concoord.exists(other), concoord.remove(other), concoord.exists(other)]
+
     def _do_wake(self):
         concoord.wake(self.waiting.pop(), "woken")
 
@@ -140,6 +144,10 @@ class Account:
     @concoord.readonly
     def total(self, names):
         return sum(concoord.get(Account, name).look()[1] for name in names)
+
+    @concoord.readonly
+    def ask(self, function, name):
+        return getattr(concoord, function)(concoord.get(Account, name))
 
     @concoord.readonly
     def cheat(self):

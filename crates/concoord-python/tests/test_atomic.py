@@ -75,6 +75,13 @@ class Model:
                         self.run(name, inner)
                     except Overdrawn:
                         self.objects[name]["notes"].append("caught")
+                case "remove_other", other:
+                    existed = other in self.objects
+                    if other in self.running:
+                        self.objects[other]["is_removed"] = True
+                    elif existed:
+                        del self.objects[other]
+                    self.objects[name]["notes"] += [existed, existed, other in self.objects]
                 case ("remove",):
                     self.objects[name]["is_removed"] = True
                 case _:
@@ -89,13 +96,15 @@ class Model:
 def random_program(chance: random.Random, depth: int, *, is_atomic: bool) -> list:
     program = []
     for _ in range(chance.randrange(5)):
-        kinds = {"note": 8, "later": 3, "fail": 2, "remove": 1}
+        kinds = {"note": 8, "later": 3, "fail": 2, "remove": 1, "remove_other": 2 * is_atomic}
         kinds |= {"call": 8 * is_atomic, "own": 3, "catch": 4} if depth else {}
         (kind,) = chance.choices(list(kinds), list(kinds.values()))
         if kind in {"note", "later"}:
             program.append([kind, chance.randrange(1000)])
         elif kind in {"fail", "remove"}:
             program.append([kind])
+        elif kind == "remove_other":
+            program.append([kind, chance.choice(NAMES)])
         else:
             target = [chance.choice(NAMES), chance.choice(["run", "run_atomic"])] * (kind == "call")
             inner = random_program(chance, depth - 1, is_atomic=is_atomic or kind == "own")
@@ -230,6 +239,19 @@ def test_removed_object_ends_its_waiting_calls() -> None:
         woken, _ = worker.apply(call("a", "run", [["later", 1], ["remove"]]))
         assert "'a' was removed" in repr(woken)
         assert worker.wake_at is None
+
+
+def test_removal_of_another_object_ends_its_waiting_calls_unless_it_is_undone() -> None:
+    with WorkerProcess(ACCOUNT) as worker:
+        worker.apply(call("a", "wait", session=2))
+        (outcome,) = worker.apply(call("b", "run_atomic", [["remove_other", "a"], ["fail"]]))
+        assert isinstance(outcome, Raised)
+        assert "can't remove" in repr(worker.apply(call("b", "ask", "remove", "a"))[0].error)
+        assert worker.apply(call("b", "ask", "exists", "a")) == [True]
+        woken, notes = worker.apply(call("b", "run_atomic", [["remove_other", "a"]]))
+        assert "'a' was removed" in repr(woken)
+        assert notes == [True, True, False]
+        assert worker.apply(call("b", "ask", "exists", "a")) == [False]
 
 
 def test_frozen_exception_is_no_argument_in_version_1() -> None:

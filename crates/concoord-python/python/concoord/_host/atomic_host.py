@@ -306,6 +306,9 @@ class AtomicHost(FencingHost):
         if len(self._callers) == DEPTH_MAX:
             message = f"calls through concoord.get may be nested at most {DEPTH_MAX} deep"
             raise RecursionError(message)
+        self._use(key)
+
+    def _use(self, key: Key) -> None:
         if key not in self._used and len(self._used) == OBJECTS_MAX:
             message = f"a call may use at most {OBJECTS_MAX:,} objects through concoord.get"
             raise RuntimeError(message)
@@ -336,6 +339,33 @@ class AtomicHost(FencingHost):
         except BlockingReturn:
             message = f"{key[0]}.{method} would wait, which a call through concoord.get can't"
             raise RuntimeError(message) from None
+
+    def exists_inner(self, cls: type, name: str) -> bool:
+        """Return whether another object exists, as part of the running method."""
+        self.check_get(cls, name)
+        return self.exists(self._names[cls], name)
+
+    def remove_inner(self, cls: type, name: str) -> bool:
+        """Remove an object as part of the running method. Return whether it existed."""
+        self.check_get(cls, name)
+        key, caller, step = (self._names[cls], name), self._changing(), _waits.current().step
+        if caller is None:
+            message = "a read-only method can't remove an object"
+            raise RuntimeError(message)
+        self._use(key)
+        if key == caller or key in self._callers:
+            # One of its methods is running, so it goes when that ends, as after `remove_self`.
+            if key not in self._removed:
+                self._removed.append(key)
+            return True
+        if not self.exists(*key):
+            return False
+        try:
+            self._resume(key, step)
+            self._save(key)
+            return self.remove(*key)
+        finally:
+            self._resume(caller, step)
 
     def remove_current(self) -> None:
         """Remove the current object when its method has ended."""

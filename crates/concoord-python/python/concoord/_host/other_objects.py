@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 from concoord._host import determinism
 from concoord._host import version as _version
 from concoord._host import waits as _waits
+from concoord._in_process import InProcess
 from concoord._interface import ATOMIC
 
 if TYPE_CHECKING:
@@ -32,6 +33,10 @@ class Objects(Protocol):
     def call_inner(
         self, reference: Reference, method: str, /, *args: Any, **kwargs: Any
     ) -> Any: ...
+
+    def exists_inner(self, cls: type, name: str) -> bool: ...
+
+    def remove_inner(self, cls: type, name: str) -> bool: ...
 
     def remove_current(self) -> None: ...
 
@@ -147,7 +152,7 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
     return _waits.current().set_lost_call(session, method, args, kwargs)
 
 
-class Reference:
+class Reference(InProcess):
     """An object that `get` has returned. It has the public methods of its class."""
 
     __slots__ = ("_concoord_class", "_concoord_name")
@@ -162,6 +167,12 @@ class Reference:
             message = f"{self!r} has no public method '{method}'; its attributes are out of reach"
             raise AttributeError(message)
         return functools.partial(_call, self, method)
+
+    def _concoord_exists(self) -> bool:
+        return _current("concoord.get").exists_inner(self._concoord_class, self._concoord_name)
+
+    def _concoord_remove(self) -> bool:
+        return _current("concoord.get").remove_inner(self._concoord_class, self._concoord_name)
 
     def __len__(self) -> int:
         """Call the method of the object."""
