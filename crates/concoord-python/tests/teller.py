@@ -150,6 +150,10 @@ class Account:
         return getattr(concoord, function)(concoord.get(Account, name))
 
     @concoord.readonly
+    def get_by_name(self, class_name):
+        concoord.get(class_name)
+
+    @concoord.readonly
     def cheat(self):
         concoord.get(Account, "other").deposit(1)
 

@@ -296,6 +296,7 @@ def test_local_objects_have_rollback_timers_and_names() -> None:
         ("run_atomic", [["call", "b", "balance", []]], AttributeError, "no public method"),
         ("run_atomic", [["call", 7, "run", []]], TypeError, "a str, not int"),
         ("run_atomic", [["call", "b" * 1025, "run", []]], ValueError, "at most 1024 bytes"),
+        ("get_by_name", "Account", TypeError, "the class itself, not a str"),
         ("descend", 33, RecursionError, "at most 32 deep"),
         ("total", [str(it) for it in range(10_001)], RuntimeError, "at most 10,000 objects"),
     ],

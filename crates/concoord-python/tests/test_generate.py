@@ -132,6 +132,15 @@ def test_types_of_an_inherited_method_come_from_its_own_module(folder: Path) -> 
         assert line in stub
 
 
+def test_proxies_that_a_file_loses_are_named(folder: Path) -> None:
+    (folder / "shop.py").write_text("class Cart: pass\nclass Coupon: pass\n")
+    assert generate("-o", "shop.Cart").stderr == ""
+    assert generate("-o", "shop.Cart", "-o", "shop.Coupon").stderr == ""
+    made = generate("-o", "shop.Coupon")
+    assert made.returncode == 0
+    assert "shopproxy.py loses the proxies of shop.Cart:" in made.stderr
+
+
 def test_two_proxies_of_one_name_are_refused(folder: Path) -> None:
     (folder / "twins.py").write_text("class Job: ...\nclass AsyncJob: ...\n")
     made = generate("-o", "twins.Job", "-o", "twins.AsyncJob", "--aio")

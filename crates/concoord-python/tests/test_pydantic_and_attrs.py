@@ -187,6 +187,11 @@ def test_call_with_an_invalid_model_creates_no_object(cluster: Cluster) -> None:
         assert not concoord.exists(shop)
 
 
+def test_search_for_a_model_does_not_advise_to_host_it(shop: Any) -> None:
+    with pytest.raises(concoord.exception.RefusedError, match="which is a model"):
+        list(shop.session.objects(Item))
+
+
 def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         shop.keep(Item.model_construct(name=""))

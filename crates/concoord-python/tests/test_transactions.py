@@ -170,8 +170,11 @@ def test_mistakes_raise_the_same_with_and_without_a_cluster(place) -> None:
         transact(place, *[ledger.get_balance] * 1001)
     with pytest.raises(AttributeError):
         ledger.balance = 1
-    with pytest.raises(TypeError, match="token"):
+    with pytest.raises(TypeError, match="the token is None"):
         ledger.guarded_by(ledger, None)
+    for use in lambda: ledger.look().name, lambda: ledger.run([ledger.get_balance()]):
+        with pytest.raises(TransactionError, match=r"results\[0\]"):
+            transact(place, use)
 
 
 def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
@@ -296,6 +299,7 @@ def test_call_that_cannot_join_raises_and_does_not_run(cluster, session) -> None
             (lambda: transact(session), "another transaction"),
             (counter.watch, "only public methods"),
             (in_batch, "a batch"),
+            (lambda: list(session.objects(Ledger)), "a search for objects"),
         ]:
             with pytest.raises(TransactionError, match=words):
                 transact(session, counter.increment, call)

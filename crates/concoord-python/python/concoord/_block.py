@@ -83,6 +83,12 @@ class Placeholder:
         )
         raise TransactionError(message)
 
+    def __getattr__(self, name: str) -> NoReturn:
+        """Refuse the attributes of the result. Libraries probe for private ones."""
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self._refuse()
+
     __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = _refuse
     __index__ = __float__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
     __add__ = __radd__ = __sub__ = __rsub__ = _refuse

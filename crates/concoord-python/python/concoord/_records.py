@@ -25,6 +25,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord import exception
+from concoord._block import Placeholder
 from concoord._host.fields import is_model, is_named_tuple
 from concoord._host.version import is_old_worker
 from concoord._interface import main_module, module_name
@@ -81,6 +82,8 @@ def serialize(value: Any) -> Parts | None:
     attributes.
     """
     cls = type(value)
+    if cls is Placeholder:
+        value._refuse()  # noqa: SLF001 - of this package
     if cls is Record:
         _, (origin, fields, others) = value.__reduce__()
         return (*cast("Origin", origin), list(fields.items()), list(others.items()))

@@ -173,7 +173,10 @@ class Proxy(Subscriptable):
         """
         if token is None:
             if not isinstance(holder, Holder):
-                message = f"guarded_by needs the fencing token of this {type(holder).__name__}"
+                message = (
+                    f"guarded_by needs the fencing token of this {type(holder).__name__}, but the "
+                    "token is None"
+                )
                 raise TypeError(message)
             token = holder.token
         proxy = type(self).__new__(type(self))

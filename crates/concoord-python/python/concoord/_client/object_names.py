@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
 import sys
 from typing import TYPE_CHECKING, Any
 
+from concoord._block import refuse_in_block
 from concoord._interface import module_name
+from concoord.exception import RefusedError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from typing_extensions import Self
 
     from concoord._concoord import Client
@@ -20,7 +25,16 @@ LIST = "__concoordobjects__"
 class ObjectNames:
     """The names of objects in order, for `for` or `async for`. It reads each page when needed."""
 
-    __slots__ = ("_after", "_class", "_client", "_is_exact", "_left", "_page", "_prefix")
+    __slots__ = (
+        "_after",
+        "_class",
+        "_client",
+        "_is_exact",
+        "_is_model",
+        "_left",
+        "_page",
+        "_prefix",
+    )
 
     def __init__(
         self,
@@ -38,6 +52,7 @@ class ObjectNames:
             message = f"limit must be None or a whole number from 0 on, not {limit!r}"
             raise ValueError(message)
         self._class = _dotted_name(cls)
+        self._is_model = hasattr(cls, "model_fields")
         # The cluster refuses the call if it lacks this class.
         self._client = client.object(_proxy_class(self._class), "")
         self._prefix, self._is_exact = prefix, False
@@ -59,7 +74,8 @@ class ObjectNames:
     def __next__(self) -> str:
         """Return the next name."""
         while self._left and not self._page:
-            self._advance(self._client.call(LIST, *self._arguments()))
+            with self._reading():
+                self._advance(self._client.call(LIST, *self._arguments()))
         if not self._page:
             raise StopIteration
         return self._page.popleft()
@@ -74,13 +90,30 @@ class ObjectNames:
 
         while self._left and not self._page:
             arguments = self._arguments()
-            page = await call(self._client, LIST, arguments, {})
+            with self._reading():
+                page = await call(self._client, LIST, arguments, {})
             # Another task may have read the same page meanwhile.
             if arguments == self._arguments():
                 self._advance(page)
         if not self._page:
             raise StopAsyncIteration
         return self._page.popleft()
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[None]:
+        """Explain the mistakes that the call for a page may reveal."""
+        refuse_in_block("a search for objects")
+        try:
+            yield
+        except RefusedError as error:
+            # A model may be a hosted class, but that is rarely meant.
+            if not self._is_model or f"has no class {self._class}" not in str(error):
+                raise
+            message = (
+                f"the cluster has no class {self._class}, which is a model: name the hosted class "
+                "whose objects store it"
+            )
+            raise RefusedError(message) from None
 
     def _arguments(self) -> tuple[Any, ...]:
         after = None if self._after is None else (self._class, self._after)

@@ -150,7 +150,7 @@ class Proxy(Subscriptable):
             message = (
                 f"guarded_by expects the proxy of a lock, not {type(holder).__name__}. A proxy of "
                 "another object needs its fencing token as the second argument"
-            )
+            ) + (", but the token is None" if token is None else "")
             raise TypeError(message)
         guarded = type(self).__new__(type(self))
         guarded._borrow_session(self._client.guarded(*guard))  # noqa: SLF001

@@ -42,7 +42,13 @@ class Transaction(Block):
         needs_object = method not in (CREATE, REMOVE) and callee not in self._created
         creation = callee.creation if needs_object else None
         count = len(self._calls) + (creation is not None)
-        call = callee.inner_call(count, method, args, kwargs)
+        try:
+            call = callee.inner_call(count, method, args, kwargs)
+        except TypeError as error:
+            # An argument contains a placeholder.
+            if isinstance(error.__cause__, TransactionError):
+                raise error.__cause__ from None
+            raise
         class_name, name, _, arguments, _ = call
         size = self._bytes + len(arguments) + (len(creation[0]) if creation else 0)
         if size > ARGUMENT_BYTES_MAX:

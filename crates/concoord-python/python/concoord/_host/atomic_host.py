@@ -252,9 +252,12 @@ class AtomicHost(FencingHost):
                 "or a client's call of a read-only method"
             )
             raise RuntimeError(message)
-        if not isinstance(cls, type) or cls not in self._names:
+        if not isinstance(cls, type):
+            message = f"concoord.get needs the class itself, not a {type(cls).__name__}"
+            raise TypeError(message)
+        if cls not in self._names:
             message = (
-                f"concoord.get needs a hosted class, and {getattr(cls, '__name__', cls)!r:.200} is "
+                f"concoord.get needs a hosted class, and {cls.__name__!r:.200} is "
                 "none: `concoord upgrade` adds classes. Built-in objects are out of reach"
             )
             raise TypeError(message)

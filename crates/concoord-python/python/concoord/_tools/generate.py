@@ -83,6 +83,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             files |= {path: module, path.with_suffix(".pyi"): stub}
         if options.check:
             return _check(files)
+        for path, classes in modules.items():
+            _warn_of_dropped(path, [interface.name for interface in classes.values()])
         for path, source in files.items():
             _replace(path, source)
     except (LoadError, GenerateError) as error:
@@ -240,6 +242,17 @@ def _check(files: dict[Path, str]) -> int:
         print(f"concoord object: {path} {problem}", file=sys.stderr)  # noqa: T201
         code = 3
     return code
+
+
+def _warn_of_dropped(path: Path, names: list[str]) -> None:
+    """Name the classes whose proxies the file has now, and will lose."""
+    try:
+        header = path.read_text(encoding="utf-8", errors="replace").partition("\n")[0]
+    except OSError:
+        return
+    if dropped := [name for name in re.findall(r" -o ([\w.]+)", header) if name not in names]:
+        message = f"{path} loses the proxies of {', '.join(dropped)}: to keep one, add it with -o"
+        print(f"concoord object: {message}", file=sys.stderr)  # noqa: T201
 
 
 def _replace(path: Path, source: str) -> None:
