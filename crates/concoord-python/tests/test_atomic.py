@@ -422,3 +422,16 @@ def test_part_of_an_exception_without_a_copy_becomes_the_same_text_on_all_replic
     copied = detached(ValueError(part, (each for each in part)))
     part.append("later")
     assert copied.args == (["a"], "<generator>")
+
+
+def test_exception_with_a_cycle_and_a_cause_is_copied() -> None:
+    part = ["a"]
+    inner = KeyError(part)
+    outer = ValueError(inner)
+    outer.inner = outer.__cause__ = inner
+    inner.outer = outer.itself = outer
+    copied = detached(outer)
+    part.append("later")
+    assert copied.args[0] is copied.inner is copied.__cause__
+    assert copied.inner.args == (["a"],)
+    assert copied.itself is copied is not outer

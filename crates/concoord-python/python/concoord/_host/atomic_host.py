@@ -287,7 +287,7 @@ class AtomicHost(FencingHost):
         except BaseException as error:
             if (copied := detached(error)) is error:
                 raise
-            raise copied.with_traceback(error.__traceback__) from detached(error.__cause__)
+            raise copied from copied.__cause__
         finally:
             self._callers.pop()
             if caller is None:

@@ -32,37 +32,48 @@ def copy(value: T) -> T:
 def detached(value: Any) -> Any:
     """Return a copy of a value or an exception if it can be made, and otherwise the original."""
     try:
-        return _copy_exception(value) if isinstance(value, BaseException) else copy(value)
+        return _copy_exception(value, {}) if isinstance(value, BaseException) else copy(value)
     except Exception:
         return value
 
 
-def _copy_exception(error: BaseException) -> BaseException:
-    """Pickle would call `__init__`, which often takes other arguments than the exception has."""
+def _copy_exception(error: BaseException, copies: dict[int, BaseException | None]) -> BaseException:
+    """Pickle would call `__init__`, which often takes other arguments than the exception has.
+
+    `copies` contains those made so far, by the ids of their originals, since parts may form cycles.
+    """
     cls: Any = type(error)
     if errors.is_validation_error(error):
         return errors.create((), copy(errors.described(error))) or error
-    args = tuple(map(_copy_part, error.args))
+    copies[id(error)] = None
+    args = tuple(_copy_part(part, copies) for part in error.args)
     # The first base that is not written in Python. It runs no code of the class.
     base = next(
         it for it in cls.__mro__ if isinstance(vars(it).get("__new__"), BuiltinFunctionType)
     )
     copied: BaseException = base.__new__(cls, *args)
+    copies[id(error)] = copied
     object.__setattr__(copied, "args", args)
-    vars(copied).update({name: _copy_part(part) for name, part in vars(error).items()})
+    vars(copied).update({name: _copy_part(part, copies) for name, part in vars(error).items()})
     for name, slot in slots_of(cls).items():
         part = None if name.startswith("__") else getattr(error, name, None)
         # An unset slot of a built-in class reads as `None`, but its message differs once it is set.
         if part is not None or (hasattr(error, name) and not hasattr(copied, name)):
             with contextlib.suppress(AttributeError):  # read-only, and set by `__new__`
-                slot.__set__(copied, _copy_part(part))
-    return copied
+                slot.__set__(copied, _copy_part(part, copies))
+    if isinstance(cause := _copy_part(error.__cause__, copies), BaseException):
+        object.__setattr__(copied, "__cause__", cause)
+    return copied.with_traceback(error.__traceback__)
 
 
-def _copy_part(part: Any) -> Any:
+def _copy_part(part: Any, copies: dict[int, BaseException | None]) -> Any:
     """Return a copy of a part of an exception, or the name of its class if it has no copy."""
-    try:
-        return _copy_exception(part) if isinstance(part, BaseException) else copy(part)
-    except Exception:
-        # Its `repr` may contain an address, which differs between replicas.
-        return f"<{type(part).__qualname__}>"
+    with contextlib.suppress(Exception):
+        if not isinstance(part, BaseException):
+            return copy(part)
+        if id(part) not in copies:
+            return _copy_exception(part, copies)
+        if copies[id(part)] is not None:
+            return copies[id(part)]
+    # Its `repr` may contain an address, which differs between replicas.
+    return f"<{type(part).__qualname__}>"
