@@ -59,7 +59,8 @@ RELOADED_MAX = 4
 """More changed resident objects with sets make a checkpoint due, since each prolongs it."""
 
 REST_FACTOR = 10
-"""But only after this many times the duration of the last one: the same objects may stay in use."""
+"""Those that a checkpoint has saved don't count for this many times its duration. Otherwise a few
+objects in constant use would cause one checkpoint after the other."""
 
 PAGE_KEYS = 1000
 
@@ -83,8 +84,8 @@ class Objects:
         self.changed: dict[Key, Loaded] = {}
         self._changed_size = self._changed_resident_size = 0
         self._reloaded = 0
-        """How many changed resident objects the next checkpoint must load again."""
-        self._rests_until = 0.0
+        """How many changed objects count towards `RELOADED_MAX`."""
+        self._rests_until: dict[Key, float] = {}
         self._is_checkpoint_due = False
         self._resident: dict[Key, Loaded] = {}
         """The objects that are never evicted: those above 1 MiB."""
@@ -147,10 +148,9 @@ class Objects:
             self._changed_size += self._size_in_cache(loaded)
         elif key in self._resident:
             self._changed_resident_size += loaded.size
-            if not loaded.is_large:
+            if not loaded.is_large and _real_time() >= self._rests_until.get(key, 0):
                 self._reloaded += 1
-                has_rested = _real_time() >= self._rests_until
-                self._is_checkpoint_due |= has_rested and self._reloaded > RELOADED_MAX
+                self._is_checkpoint_due |= self._reloaded > RELOADED_MAX
         count = len(self.changed)
         factor = min(self._changed_resident_size // LARGE_BYTES, CHANGED_FACTOR_MAX)
         are_many = count % CHANGED_MAX == 0 and count >= factor * CHANGED_MAX
@@ -241,7 +241,10 @@ class Objects:
         if not process:
             report(write, to, status)
         self._records.hand_over(number)
-        self._rests_until = start + (1 + REST_FACTOR) * (_real_time() - start)
+        now = _real_time()
+        self._rests_until = {key: end for key, end in self._rests_until.items() if end > now}
+        for key in changed.keys() & self._resident.keys():
+            self._rests_until[key] = now + REST_FACTOR * (now - start)
         return process
 
     def report_progress(self, count: int, *, is_slow: bool = False) -> None:
