@@ -12,7 +12,6 @@ use concoord::{
 };
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
-use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::{argument, check_call, failed_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -149,10 +148,12 @@ impl Client {
         check_call(count, &self.object.class, name)
             .map_err(|flaw| transaction::to_exception(py, &flaw))?;
         let arguments = self.arguments(method, args, kwargs)?;
-        if name == Operation::Remove.method() {
-            self.creation.iter().for_each(Creation::repeat);
-        }
         to_python(py, &argument(&self.object, name, &arguments, self.guard.as_ref()))
+    }
+
+    /// Makes the next call create the object again, if the proxy has arguments.
+    fn create_again(&self) {
+        self.creation.iter().for_each(Creation::repeat);
     }
 
     /// Returns a client whose calls run only while the object of `holder` is held under that token.

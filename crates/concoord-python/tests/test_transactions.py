@@ -223,6 +223,10 @@ def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None
     assert transact(session, stock.decrement, remove, stock.get) == [None, True, 3]
     assert [transact(session, remove), transact(session, remove)] == [[True], [False]]
     assert stock.get() == 3
+    with ThreadPoolExecutor() as threads, session.transaction():
+        remove()
+        assert threads.submit(contextvars.Context().run, stock.get).result() == 3
+    assert stock.get() == 3
 
 
 def test_removal_of_a_hosted_object_ends_its_watches(session) -> None:
@@ -320,7 +324,8 @@ def test_close_of_a_held_lock_raises_in_a_block(session) -> None:
     lock.acquire()
     with pytest.raises(TransactionError, match="a held lock"):
         transact(session, lock.close)
-    lock.release()
+    lock.close()
+    assert not Lock(session=session, name="closed").locked()
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

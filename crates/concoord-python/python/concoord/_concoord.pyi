@@ -76,6 +76,7 @@ class Client:
         """Return a client of this session that names no object."""
     def shares_session(self, other: Client, /) -> bool:
         """Return whether both clients have the same session."""
+    def create_again(self) -> None: ...
     def inner_call(
         self,
         count: int,

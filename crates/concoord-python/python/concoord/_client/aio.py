@@ -276,10 +276,11 @@ class Holder(Proxy):
             self._earlier_token = earlier_token(self._own)
 
     async def _return_session(self) -> None:
+        if open_block() and held_token(self._own) > self._earlier_token:
+            self._ownership = Ownership.BORROWED
+            refuse_in_block("close() of a held lock")
         own, self._borrowed = self._own, self._client
         del self._client
-        if open_block() and held_token(own) > self._earlier_token:
-            refuse_in_block("close() of a held lock")
         # The cluster also applies a release that gets no reply in time.
         with contextlib.suppress(ConcoordError):
             while held_token(own) > self._earlier_token:

@@ -11,7 +11,13 @@ import weakref
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord._block import open_block, refuse_in_block
-from concoord._client.ownership import closed_client, earlier_token, has_to_release, held_token
+from concoord._client.ownership import (
+    Ownership,
+    closed_client,
+    earlier_token,
+    has_to_release,
+    held_token,
+)
 from concoord._client.proxy import Proxy
 from concoord._client.session import LostEvent, Session
 from concoord._concoord import NativeMethod
@@ -68,10 +74,11 @@ class Holder(Proxy):
         self._earlier_token = earlier_token(client)
 
     def _return_session(self) -> None:
+        if open_block() and held_token(self._client) > self._earlier_token:
+            self._ownership = Ownership.BORROWED
+            refuse_in_block("close() of a held lock")
         client = self._borrowed = self._client
         del self._client, self._call
-        if open_block() and held_token(client) > self._earlier_token:
-            refuse_in_block("close() of a held lock")
         # The cluster also applies a release that gets no reply in time.
         with contextlib.suppress(ConcoordError):
             while held_token(client) > self._earlier_token:

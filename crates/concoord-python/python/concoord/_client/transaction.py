@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Any
 
 from concoord._block import OTHER_SESSION, Block
@@ -10,6 +11,8 @@ from concoord._interface import CREATE, REMOVE
 from concoord.exception import FailedCall, TooLargeError, TransactionError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from typing_extensions import Self
 
     from concoord._block import Placeholder
@@ -34,6 +37,7 @@ class Transaction(Block):
         self._client = client.without_object()
         self._bytes = 0
         self._created: set[Client] = set()
+        self._removed: list[Client] = []
 
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         """Add the call of a client. Its object is created first, if its proxy has arguments."""
@@ -60,12 +64,23 @@ class Transaction(Block):
         self._bytes = size
         if method == REMOVE:
             self._created.clear()
+            self._removed.append(callee)
         else:
             self._created.add(callee)
         return placeholder
 
     def _run(self, calls: list[Any]) -> Any:
-        return self._client.call(TRANSACTION, *calls)
+        with self._sending():
+            return self._client.call(TRANSACTION, *calls)
+
+    @contextlib.contextmanager
+    def _sending(self) -> Iterator[None]:
+        """Whatever the outcome, a proxy whose object may be gone must create it again."""
+        try:
+            yield
+        finally:
+            for callee in self._removed:
+                callee.create_again()
 
     async def __aenter__(self) -> Self:
         """Collect the calls of this task from now on."""
@@ -83,7 +98,8 @@ class Transaction(Block):
             if self._starting_watches:
                 await asyncio.wait(self._starting_watches)
             try:
-                ended = await call(self._client, TRANSACTION, calls, {}) if calls else []
+                with self._sending():
+                    ended = await call(self._client, TRANSACTION, calls, {}) if calls else []
             except FailedCall as failure:
                 ended = failure
             self._finish(ended)
