@@ -73,6 +73,12 @@ def test_timer_may_call_what_is_no_method_of_the_class(cls: type, method: str) -
     assert alarm.ring() == 3
 
 
+def test_worker_warns_of_an_unknown_method(capfd) -> None:
+    with WorkerProcess("waiting.Alarm") as worker:
+        assert worker.call("set", 1, "rung") is None
+    assert "WARNING: a timer of the object '' will fail" in capfd.readouterr().err
+
+
 def test_version_1_accepts_an_unknown_method() -> None:
     with WorkerProcess("waiting.Alarm", version=1) as worker:
         assert worker.call("set", 1, "rung") is None

@@ -381,11 +381,11 @@ class AtomicHost(FencingHost):
         if key not in self._removed:
             self._removed.append(key)
 
-    def check_own_method(self, method: str) -> None:
-        """Raise an error if the current object lacks that method. `_create` checks a new one."""
+    def check_own_method(self, method: str, *, must_exist: bool = False) -> None:
+        """Report a method that the current object lacks. `_create` checks a new one."""
         key = self._changing()
         if key is not None and not self._is_creating:
-            _check_method(key, self._peek(key), method)
+            _check_method(key, self._peek(key), method, must_exist=must_exist)
 
     def caller(self) -> Caller:
         """Return the client whose call is running."""
@@ -400,15 +400,18 @@ class AtomicHost(FencingHost):
         return Caller(*fields)
 
 
-def _check_method(key: Key, instance: object, method: str) -> None:
-    """Raise an error if an object certainly lacks a method. This runs no code of its class."""
+def _check_method(key: Key, instance: object, method: str, *, must_exist: bool = False) -> None:
+    """Report a method that an object certainly lacks. This runs no code of its class."""
     cls = type(instance)
     if hasattr(cls, method) or hasattr(cls, "__getattr__"):
         return
     is_dynamic = isinstance(cls.__getattribute__, FunctionType)
     if not is_dynamic and method not in getattr(instance, "__dict__", ()):
         message = f"{key[0]} has no method {method!r:.200}"
-        raise AttributeError(message)
+        # Release 2.0 accepts such a timer, so its programs must keep working in a cluster.
+        if must_exist or not _version.is_worker:
+            raise AttributeError(message)
+        sys.stderr.write(f"WARNING: a timer of the object {key[1]!r:.200} will fail: {message}\n")
 
 
 def _is_failure(error: BaseException) -> bool:

@@ -40,7 +40,7 @@ class Objects(Protocol):
 
     def remove_current(self) -> None: ...
 
-    def check_own_method(self, method: str) -> None: ...
+    def check_own_method(self, method: str, *, must_exist: bool = False) -> None: ...
 
     def caller(self) -> Caller: ...
 
@@ -148,7 +148,7 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
     `__concoord_lost__`, it costs other objects nothing.
     """
     if _objects is not None and isinstance(method, str):
-        _objects.check_own_method(method)
+        _objects.check_own_method(method, must_exist=True)
     return _waits.current().set_lost_call(session, method, args, kwargs)
 
 

@@ -333,7 +333,7 @@ def _leave_queue(parked: Parked) -> None:
 _current = Waits()
 
 check_method: Callable[[str], None] | None = None
-"""Raises an error if the current object lacks a method. Version 1 has no such check."""
+"""Reports a method that the current object lacks. Version 1 has no such check."""
 
 
 def current() -> Waits:
