@@ -17,20 +17,10 @@ import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._models import generics
+from concoord._models.core_schemas import CHILDREN, Schema, all_in, map_under
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from concoord._models import Values
-
-Schema = dict[str, Any]
-
-_CHILDREN = frozenset({
-    "schema", "items_schema", "keys_schema", "values_schema", "choices", "steps", "lax_schema",
-    "strict_schema", "python_schema", "fields", "extras_schema", "extras_keys_schema",
-    "arguments_schema", "definitions",
-})  # fmt: skip
-"""The keys of a schema under which it has others."""
 
 _ONLY_FOR_INPUT = frozenset({"validation_alias", "on_error", "now_op", "serialization", "metadata"})
 """`now_op` is among them, since a date does not stay in the future."""
@@ -154,7 +144,7 @@ def _derive(schema: Schema) -> Schema:
     if kind in {"model", "dataclass"}:
         return {"type": "is-instance", "cls": generics.origin(schema["cls"])}
     derived = {
-        key: _map(_derive, key, value) if key in _CHILDREN else value
+        key: map_under(_derive, key, value) if key in CHILDREN else value
         for key, value in schema.items()
         if key not in _ONLY_FOR_INPUT
     }
@@ -209,23 +199,3 @@ def _is_own(function: Any) -> bool:
 def _takes_value(function: Any) -> bool:
     """Return whether this is the function behind `use_enum_values`."""
     return isinstance(function, operator.attrgetter) or function.__name__ == "<lambda>"
-
-
-def _map(convert: Callable[[Schema], Any], key: str, value: Any) -> Any:
-    """Convert the schemas under a key. There may be labels and names among them."""
-    if isinstance(value, (list, tuple)):
-        return type(value)(_map(convert, "", each) for each in value)
-    if not isinstance(value, dict):
-        return value
-    if key in {"fields", "choices"}:
-        return {name: _map(convert, "", each) for name, each in value.items()}
-    return convert(value)
-
-
-def all_in(schema: Schema) -> Iterator[Schema]:
-    """Yield a schema and all that it contains."""
-    pending = [schema]
-    while pending:
-        yield (each := pending.pop())
-        for key in [key for key in each if key in _CHILDREN]:
-            _map(pending.append, key, each[key])

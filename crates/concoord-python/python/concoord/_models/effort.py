@@ -10,7 +10,7 @@ import decimal
 import itertools
 from typing import TYPE_CHECKING, Any
 
-from concoord._models.checks import Schema, all_in
+from concoord._models.core_schemas import Schema, all_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
