@@ -108,10 +108,34 @@ class Login(BaseModel):
         return self
 
 
-class Hashed(BaseModel):
+class Hashed(BaseModel, revalidate_instances="never"):
     pin: Annotated[str, Field(max_length=4), AfterValidator(lambda it: f"hash({it})")]
     digits: Annotated[str, AfterValidator(lambda it: int(it.strip()))] = "0"
-    code: Annotated[str, pydantic.StringConstraints(pattern="^[a-z]*$", to_upper=True)] = ""
+
+
+class Codes(BaseModel):
+    code: Annotated[str, pydantic.StringConstraints(pattern="^[a-z]*$", to_upper=True)]
+    stripped: Annotated[
+        str,
+        AfterValidator(lambda it: it.strip()),
+        pydantic.StringConstraints(pattern="^[a-z]*$"),
+        pydantic.StringConstraints(to_upper=True),
+    ]
+
+
+class Upper(BaseModel, str_to_upper=True):
+    code: str = Field(pattern="^[a-z]+$")
+
+
+class Price(BaseModel):
+    cents: int = Field(gt=0)
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def is_round(cls, cents: int) -> int:
+        if cents % 5:
+            raise ValueError("not round")
+        return cents
 
 
 class Unchecked(BaseModel, revalidate_instances="never"):

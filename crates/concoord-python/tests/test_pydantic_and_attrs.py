@@ -12,12 +12,15 @@ import sys
 from decimal import Decimal
 from typing import Annotated, Any
 
+import annotated_types
 import attrs
 import frames
 import pydantic
 import pytest
 from catalog import (
+    Cat,
     Closed,
+    Codes,
     Dog,
     Entry,
     Even,
@@ -34,6 +37,7 @@ from catalog import (
     Parcel,
     Person,
     Plugin,
+    Price,
     Shop,
     Site,
     Size,
@@ -42,6 +46,7 @@ from catalog import (
     Tags,
     TooHeavyError,
     Unchecked,
+    Upper,
 )
 from dev import CONCOORD
 from frames import WorkerProcess
@@ -68,7 +73,9 @@ VALUES = [
     Person(firstName="Ann", address={"city": "Oslo"}),
     Open(type="a", more=[PEN], copy=1),
     Login(password="abc", roles="a,b", marks=[1], settings='{"a": 1}', token="YQ=="),
-    Hashed(pin="1234", digits=" 7", code="a"),
+    Hashed(pin="1234", digits=" 7"),
+    Codes(code="a", stripped=" b"),
+    Upper(code="a"),
     Unchecked(pin="1234"),
     Old(low=1, high=[2]),
     Site(url="https://example.org/a", key="abc", quota="1KiB", size="l", pet=Dog()),
@@ -157,13 +164,15 @@ def test_generic_model_with_an_argument_that_has_no_name_arrives_as_its_origin(s
     [
         (Item.model_construct(name="a", count=0), ("greater_than", ("count",))),
         (Item.model_construct(name="a", count="1"), ("int_type", ("count",))),
+        (Price.model_construct(cents=-5), ("greater_than", ("cents",))),
+        (Price.model_construct(cents="x"), ("int_type", ("cents",))),
         (Item.model_construct(), ("missing", ("name",))),
         ([{"a": PEN.model_copy(update={"name": ""})}], ("string_too_short", ("name",))),
         (Order.model_construct(items=[{"name": "a"}]), ("is_instance_of", ("items", 0))),
         (Order.model_construct(parent={}), ("is_instance_of", ("parent",))),
         (Page[int].model_construct(items=["a"]), ("int_type", ("items", 0))),
         (Tags.model_construct(["too long"]), ("string_too_long", (0,))),
-        (Login.model_construct(password="a", roles="a"), ("list_type", ("roles",))),
+        (Login.model_construct(password="abc", roles="a"), ("list_type", ("roles",))),
         (Old.model_construct(low="3", high=[2]), ("int_type", ("low",))),
         (raw(Even, number=1), ("odd", ("number",))),
         (built(Closed, name="a", more=1), ("extra_forbidden", ("more",))),
@@ -196,6 +205,40 @@ def test_error_of_the_check_says_how_to_turn_it_off(shop: Any) -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         shop.keep(Item.model_construct(name=""))
     assert 'revalidate_instances="never"' in raised.value.__notes__[0]
+
+
+def test_class_whose_validator_changes_a_type_has_to_turn_the_check_off() -> None:
+    class Kind(pydantic.BaseModel):
+        pet: Annotated[Cat, pydantic.AfterValidator(lambda it: it.kind)]
+
+    class Free(Kind, revalidate_instances="never"):
+        pass
+
+    with pytest.raises(pydantic.ValidationError) as raised:
+        _records.check_argument(Kind(pet=Cat()))
+    assert 'class Kind(BaseModel, revalidate_instances="never")' in raised.value.__notes__[0]
+    _records.check_argument(Free(pet=Cat()))
+
+
+def test_check_calls_no_predicate_or_discriminator() -> None:
+    calls = []
+
+    def tag(value: Any) -> str:
+        calls.append(value)
+        return "cat"
+
+    class Home(pydantic.BaseModel):
+        name: Annotated[str, annotated_types.Predicate(tag)]
+        pet: Annotated[
+            Annotated[Cat, pydantic.Tag("cat")] | Annotated[Dog, pydantic.Tag("dog")],
+            pydantic.Discriminator(tag),
+        ]
+
+    _records.check_argument(Home.model_construct(name="a", pet=Cat()))
+    with pytest.raises(pydantic.ValidationError) as raised:
+        _records.check_argument(Home.model_construct(name=1, pet=PEN))
+    assert {place[0] for _, place in problems(raised)} == {"name", "pet"}
+    assert calls == []
 
 
 def test_dataclass_of_pydantic_arrives_unchecked_as_in_release_2_0(shop: Any) -> None:

@@ -5,7 +5,7 @@ validator that splits a text gets a list. This module derives another one from t
 
 - Types and constraints stay, and are strict.
 - Validators of the user are left out. They may refuse their own output, or depend on the host.
-- A value that such a validator has returned may be anything: the constraints describe its input.
+- One with the mode `wrap` or `plain` replaces the validation of its field, which may be anything.
 - A nested model only needs the right class. It was checked when it was created.
 """
 
@@ -26,8 +26,9 @@ _ONLY_FOR_INPUT = frozenset({"validation_alias", "on_error", "now_op", "serializ
 """`now_op` is among them, since a date does not stay in the future."""
 
 _ADVICE = (
-    "ConCoord checks the fields of each model in the arguments of a call. If this class changes "
-    'its fields after their validation, give it revalidate_instances="never"'
+    "ConCoord checks the fields of each model in the arguments of a call. If a validator of this "
+    "class turns a valid field into one that has another type or breaks a constraint, turn the "
+    'check off: class {}(BaseModel, revalidate_instances="never")'
 )
 
 _IMPORTS = "import_string"
@@ -53,7 +54,7 @@ def check(cls: type, values: Values) -> None:
     try:
         _checker(cls).validate(values)
     except sys.modules["pydantic_core"].ValidationError as error:
-        vars(error)["__notes__"] = [_ADVICE]
+        vars(error)["__notes__"] = [_ADVICE.format(generics.origin(cls).__name__)]
         raise
 
 
@@ -117,9 +118,10 @@ class _Checker:
             for name, field in fields.items()
             if name in cls.model_fields and (self._is_root or _has_default(field["schema"]))
         }
-        derived = [{**_derive(each), "ref": each["ref"]} for each in definitions]
+        derive = functools.partial(_derive, changes_case=_changes_case(config))
+        derived = [{**derive(each), "ref": each["ref"]} for each in definitions]
         self._validator = sys.modules["pydantic_core"].SchemaValidator(
-            {"type": "definitions", "schema": _derive(schema), "definitions": derived},
+            {"type": "definitions", "schema": derive(schema), "definitions": derived},
             {**config, "validate_default": False},
         )
 
@@ -139,17 +141,22 @@ class _Checker:
 _checker = functools.lru_cache(maxsize=1024)(_Checker)
 
 
-def _derive(schema: Schema) -> Schema:
+def _derive(schema: Schema, *, changes_case: bool) -> Schema:
     kind = schema.get("type", "")
     if kind in {"model", "dataclass"}:
         return {"type": "is-instance", "cls": generics.origin(schema["cls"])}
+    options = all_in(schema) if kind == "chain" else [schema, schema.get("config", {})]
+    changes_case = changes_case or any(map(_changes_case, options))
+    derive = functools.partial(_derive, changes_case=changes_case)
     derived = {
-        key: map_under(_derive, key, value) if key in CHILDREN else value
+        key: map_under(derive, key, value) if key in CHILDREN else value
         for key, value in schema.items()
         if key not in _ONLY_FOR_INPUT
     }
-    if derived.get("to_upper") or derived.get("to_lower"):
+    if changes_case:
         derived.pop("pattern", None)  # it describes the input
+    if callable(derived.get("discriminator")) and not _is_own(derived["discriminator"]):
+        return {"type": "union", "choices": list(derived["choices"].values())}
     if kind == "json":
         return dict(derived.get("schema", {"type": "any"}))
     if kind == "default":
@@ -164,7 +171,7 @@ def _derive_function(schema: Schema) -> Schema:
     inner: Schema = schema.get("schema", {"type": "any"})
     if not _is_own(function):
         # A `model_validator` returns an instance of its class.
-        keeps_type = kind == "function-before" or inner["type"] == "is-instance"
+        keeps_type = kind in {"function-before", "function-after"} or inner["type"] == "is-instance"
         return inner if keeps_type else {"type": "any"}
     name = getattr(function, "__name__", None)
     if hasattr(getattr(function, "__self__", None), "encoder"):
@@ -175,6 +182,10 @@ def _derive_function(schema: Schema) -> Schema:
     if inner["type"] == "enum" and kind == "function-after" and _takes_value(function):
         return {"type": "literal", "expected": [it.value for it in inner["members"]]}
     return {"type": "callable"} if name == _IMPORTS else schema
+
+
+def _changes_case(options: Schema) -> bool:
+    return any(map(options.get, ["to_upper", "to_lower", "str_to_upper", "str_to_lower"]))
 
 
 def _has_default(schema: Schema) -> bool:
@@ -191,8 +202,9 @@ def _function(schema: Schema) -> Any:
 def _is_own(function: Any) -> bool:
     """Return whether a function is part of pydantic. These accept their own output."""
     module = getattr(function, "__module__", None) or ""
-    if module.endswith("._decorators_v1"):
-        return False  # it wraps a validator of the user
+    is_predicate = getattr(function, "__name__", None) == "val_func"
+    if is_predicate or module.endswith(("._decorators_v1", ".experimental.pipeline")):
+        return False  # it wraps a function of the user
     return module.startswith("pydantic.") or isinstance(function, operator.attrgetter)
 
 
