@@ -17,6 +17,7 @@ import attrs
 import pydantic
 import pydantic_core
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, PrivateAttr
+from typing_extensions import TypedDict
 
 import concoord
 
@@ -192,6 +193,21 @@ class Mount(BaseModel):
     key: pydantic.FilePath | None = None
     host: pydantic.IPvAnyAddress
     peers: list[ipaddress.IPv4Network] = []
+
+
+class Left(TypedDict):
+    side: Literal["left"]
+    next: Left | Right | None
+
+
+class Right(TypedDict):
+    side: Literal["right"]
+    next: Left | Right | None
+
+
+class Route(BaseModel):
+    first: Left | None = None
+    text: pydantic.Json[Left] = None
 
 
 class Plugin(BaseModel):

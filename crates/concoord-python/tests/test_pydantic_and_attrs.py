@@ -38,6 +38,7 @@ from catalog import (
     Person,
     Plugin,
     Price,
+    Route,
     Shop,
     Site,
     Size,
@@ -55,6 +56,7 @@ import concoord
 from concoord import _records, standin
 from concoord._concoord import decode, encode
 from concoord._host import version
+from concoord._models import effort
 from concoord.proxy import Map, PriorityQueue, Queue
 from concoord.testing import Cluster, LocalObjects
 
@@ -285,6 +287,50 @@ def test_input_is_refused_if_its_validation_depends_on_the_host(shop: Any) -> No
     with pytest.raises(TypeError, match="Meeting contains a future datetime"):
         shop.echo(raw(Meeting, at=tomorrow))
     assert shop.echo(Meeting(at=tomorrow))[1].at == tomorrow
+
+
+def turns(depth: int) -> Any:
+    """Return input whose validation takes twice as long with each level."""
+    return {"side": "left", "next": turns(depth - 1) if depth else None}
+
+
+@pytest.mark.parametrize("unrelated", [int, Cat | Dog])
+def test_large_input_outside_of_unions_takes_no_steps(unrelated: Any) -> None:
+    cls = pydantic.create_model("Large", rows=(list[list[int]], ...), other=(unrelated, None))
+    budget = effort.Budget()
+    effort.Effort(cls.__pydantic_core_schema__).count({"rows": [[1] * 1001] * 1000}, budget)
+    assert budget.steps == 0
+
+
+def test_large_input_is_accepted() -> None:
+    assert len(decode(encode(raw(Page, items=[1] * 1_000_001))).items) == 1_000_001
+
+
+def test_unions_in_the_text_of_a_json_field_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(effort, "STEPS_MAX", 1000)
+    assert decode(encode(raw(Route, text=json.dumps(turns(3))))).text == turns(3)
+    with pytest.raises(ValueError, match="take too long"):
+        decode(encode(raw(Route, text=json.dumps(turns(12)))))
+    with pytest.raises(pydantic.ValidationError, match="Invalid JSON"):
+        decode(encode(raw(Route, text="{")))
+
+
+def test_all_models_of_a_call_share_one_budget(shop: Any) -> None:
+    routes = [raw(Route, first=turns(10)), built(Route, first=turns(10))]
+    shop.echo(None)  # a call of an object that exists takes a shorter way
+    with pytest.raises(ValueError, match="take too long"):
+        shop.keep(routes * 100)
+    shop.keep(routes[0])
+    assert shop.all() == [Route.model_construct(first=turns(10))]
+
+
+def test_local_objects_have_a_budget_for_each_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(effort, "STEPS_MAX", 1000)
+    shop, route = LocalObjects(Shop).get(Shop), Route(first=turns(5))
+    with pytest.raises(ValueError, match="take too long"):
+        shop.keep([route.model_copy() for _ in range(20)])
+    shop.keep(route)
+    assert shop.all() == [route]
 
 
 def test_check_looks_for_no_file(shop: Any, tmp_path: pathlib.Path) -> None:

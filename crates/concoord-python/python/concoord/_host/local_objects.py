@@ -17,6 +17,7 @@ from concoord._host.copies import copy, detached
 from concoord._host.transactions import TransactionHost
 from concoord._in_process import InProcess
 from concoord._interface import CREATE, REMOVE, module_name
+from concoord._models.effort import call_budget
 from concoord._records import check_argument
 from concoord.exception import (
     BlockingReturn,
@@ -156,6 +157,7 @@ class LocalObjects:
         self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
     ) -> Any:
         args, kwargs = copy((args, kwargs))
+        call_budget.steps = 0
         # Pickle visits each part.
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:

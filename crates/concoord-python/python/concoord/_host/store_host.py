@@ -30,6 +30,7 @@ from concoord._host.state import fork, open_pipe
 from concoord._host.strikes import Strikes
 from concoord._interface import INIT
 from concoord._json.results import plain_outcome
+from concoord._models.effort import call_budget
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -155,6 +156,7 @@ class StoreHost(Host):
 
     def method(self, class_name: str, name: str, method: str) -> Any:
         """Return a method of the object of this step. Its call creates the object, if need be."""
+        call_budget.steps = 0
         hosted = self._classes[class_name]
         # The log contains a read if that acknowledges replies.
         if method in hosted.changing_nothing:

@@ -14,10 +14,7 @@ from concoord._json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._json.schemas import Definitions, Schema, expected, names_of, type_of
 from concoord._json.shape import Memo, Shape
 from concoord._models import checks
-from concoord._models.effort import STEPS_MAX, Effort
-
-_STEPS = 0, "steps"
-"""The key of a `Memo` under which it has the effort of pydantic for the whole call."""
+from concoord._models.effort import Effort, call_budget, refuse_huge_numbers
 
 
 def is_pydantic(annotation: object) -> bool:
@@ -44,17 +41,15 @@ def model(annotation: Any, definitions: Definitions) -> Shape:
     argument = _schema(adapter, "validation", annotation, definitions)
     effort = Effort(adapter.core_schema)
 
-    def read(data: Any, memo: Memo) -> Any:
+    def read(data: Any, _: Memo) -> Any:
         if hasattr(type(data), "__pydantic_validator__") and isinstance(data, native):
             return data  # it came as `$instance`
         if hazard is not None:
             message = f"its type contains {hazard}, whose validation depends on the host"
             raise MismatchError(message)
         _check_types(argument, data, definitions)
-        _, steps = memo.get(_STEPS, (None, 0))
-        # If this fails, the other members of a union get no steps.
-        memo[_STEPS] = None, STEPS_MAX
-        memo[_STEPS] = None, constructed(lambda: effort.count(data, steps))
+        constructed(lambda: refuse_huge_numbers(data))
+        constructed(lambda: effort.count(data, call_budget))
         try:
             # Only from JSON does a strict model accept a text for a date.
             if _is_json(data):

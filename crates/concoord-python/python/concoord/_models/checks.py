@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._models import generics
 from concoord._models.core_schemas import CHILDREN, Schema, all_in, map_under
+from concoord._models.effort import Effort, call_budget
 
 if TYPE_CHECKING:
     from concoord._models import Values
@@ -120,18 +121,20 @@ class _Checker:
         }
         derive = functools.partial(_derive, changes_case=_changes_case(config))
         derived = [{**derive(each), "ref": each["ref"]} for each in definitions]
+        whole = {"type": "definitions", "schema": derive(schema), "definitions": derived}
+        self._effort = Effort(whole)
         self._validator = sys.modules["pydantic_core"].SchemaValidator(
-            {"type": "definitions", "schema": derive(schema), "definitions": derived},
+            whole,
             {**config, "validate_default": False},
         )
 
     def validate(self, values: Values) -> None:
         """Validate the values, except for defaults, such as that of `name: str = None`."""
         values = {name: it for name, it in values.items() if not self._is_default(name, it)}
-        if not self._is_root:
-            self._validator.validate_python(values, strict=True)
-        elif values:
-            self._validator.validate_python(values["root"], strict=True)
+        if values or not self._is_root:
+            data = values["root"] if self._is_root else values
+            self._effort.count(data, call_budget)
+            self._validator.validate_python(data, strict=True)
 
     def _is_default(self, name: str, value: Any) -> bool:
         default = self._defaults.get(name, self)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import decimal
 import itertools
+import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._models.core_schemas import Schema, all_in
@@ -18,14 +19,29 @@ if TYPE_CHECKING:
     Pairs = Iterable[tuple[Schema, Any]]
 
 STEPS_MAX = 1_000_000
-"""A step applies one part of a schema to one value. So many take one or two seconds."""
+"""A step applies one part of a schema to one value, for a member of a union after the first.
+
+So many take one or two seconds. All other work is proportional to the size of the input.
+"""
 
 DIGITS_MAX = 4300
 """Python's own limit for the conversion of a text to an `int`."""
 
 _INT_LIMIT = 10**DIGITS_MAX
 _CONTAINERS = (dict, list, tuple, set, frozenset)
+_TEXTS = (str, bytes, bytearray)
+_CHARACTERS_PER_STEP = 16
 _RECORDS = {"model-fields", "typed-dict", "dataclass-args", "arguments", "named-tuple"}
+
+
+class Budget:
+    """The steps that several validations have taken together."""
+
+    steps = 0
+
+
+call_budget = Budget()
+"""For all arguments of a call. A host resets it when it looks for the method."""
 
 
 class Effort:
@@ -33,37 +49,45 @@ class Effort:
 
     def __init__(self, schema: Schema) -> None:
         """Take a core schema."""
-        self._schema = schema
-        self._definitions = {each["ref"]: each for each in all_in(schema) if "ref" in each}
+        self._schema, parts = schema, list(all_in(schema))
+        self._definitions = {each["ref"]: each for each in parts if "ref" in each}
+        self._followed = _CONTAINERS + (_TEXTS if _contains(schema, "json") else ())
+        self._above_unions = {
+            id(each)
+            for each in (parts if _contains(schema, "union") else ())
+            if _contains(each, "union", "definition-ref")
+        }
 
-    def count(self, data: Any, steps: int = 0) -> int:
-        """Add the steps for some input to `steps`. Raise `ValueError` if it takes too long."""
-        pending = [(self._schema, data)]
+    def count(self, data: Any, budget: Budget) -> None:
+        """Add the steps for some input. Raise `ValueError` if they exceed the budget."""
+        pending = [(self._schema, data, False)]
         while pending:
-            schema, value = pending.pop()
-            if isinstance(value, _CONTAINERS):
-                before = len(pending)
-                pending += self._parts(schema, value)
-                steps += len(pending) - before
-            elif _is_huge(value):
-                message = f"a number has more than {DIGITS_MAX} digits"
+            schema, value, is_repeated = pending.pop()
+            is_relevant = is_repeated or id(schema) in self._above_unions
+            if not is_relevant or not isinstance(value, self._followed):
+                continue
+            if is_repeated and schema["type"] == "json":
+                budget.steps += len(value) // _CHARACTERS_PER_STEP
+            for part, each in self._parts(schema, value):
+                pending.append((part, each, is_repeated))
+                budget.steps += is_repeated
+                is_repeated = is_repeated or schema["type"] == "union"
+            if budget.steps > STEPS_MAX:
+                message = "validation would take too long: give unions a field as discriminator"
                 raise ValueError(message)
-            if steps > STEPS_MAX:
-                message = (
-                    "validation would take too long: send less, or give unions a discriminator"
-                )
-                raise ValueError(message)
-        return steps
 
     def _parts(self, schema: Schema, value: Any) -> Pairs:
         """Return the schemas that pydantic applies next, each with its value."""
         kind = schema["type"]
-        if kind in _RECORDS:
+        if isinstance(value, _TEXTS):
+            if kind == "json":
+                return _each(schema.get("schema"), _parsed(value))
+        elif kind in _RECORDS:
             return _fields(schema, value)
-        if "values_schema" in schema and isinstance(value, dict):
+        elif "values_schema" in schema and isinstance(value, dict):
             keys = _each(schema.get("keys_schema"), value)
             return itertools.chain(keys, _each(schema.get("values_schema"), value.values()))
-        if "items_schema" in schema:
+        elif "items_schema" in schema:
             return _each(schema["items_schema"], value)
         return [(each, value) for each in self._inner(schema, value)]
 
@@ -78,6 +102,33 @@ class Effort:
             return _tagged(schema, value)
         keys = "schema", "lax_schema", "python_schema", "arguments_schema"
         return [*schema.get("steps", ()), *(schema[key] for key in keys if key in schema)]
+
+
+def refuse_huge_numbers(data: Any) -> None:
+    """Raise `ValueError` if input contains a number whose conversion would take too long."""
+    pending = [[data]]
+    while pending:
+        for value in pending.pop():
+            kind = type(value)
+            if kind is str or kind is float or (kind is int and abs(value) < _INT_LIMIT):
+                continue
+            if isinstance(value, _CONTAINERS):
+                pending.append([*value, *value.values()] if isinstance(value, dict) else [*value])
+            elif _is_huge(value):
+                message = f"a number has more than {DIGITS_MAX} digits"
+                raise ValueError(message)
+
+
+def _contains(schema: Schema, *kinds: str) -> bool:
+    return any(each.get("type") in kinds for each in all_in(schema))
+
+
+def _parsed(text: str | bytes | bytearray) -> list[Any]:
+    """Return the value in the text of a `Json` field, if it has one."""
+    try:
+        return [sys.modules["pydantic_core"].from_json(text)]
+    except (ValueError, TypeError):
+        return []
 
 
 def _is_huge(value: Any) -> bool:

@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from concoord._models import BUILT, Attributes, Values, checks, generics
-from concoord._models.effort import Effort
+from concoord._models.effort import Budget, Effort, call_budget, refuse_huge_numbers
 
 _MISSING = object()
 
@@ -105,7 +105,8 @@ def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
         data = fields["root"]
     else:
         data = _by_alias(cls.model_fields, cls.model_config, fields)
-    _effort(cls).count(data)
+    refuse_huge_numbers(data)
+    _effort(cls).count(data, call_budget if is_argument else Budget())
     return cls.model_validate(data)
 
 
