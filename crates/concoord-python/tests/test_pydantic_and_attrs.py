@@ -53,7 +53,7 @@ from dev import CONCOORD
 from frames import WorkerProcess
 
 import concoord
-from concoord import _records, standin
+from concoord import _records, _traceback, standin
 from concoord._concoord import decode, encode
 from concoord._host import version
 from concoord._models import effort
@@ -400,6 +400,22 @@ def test_validation_error_replaces_input_that_cannot_be_sent() -> None:
             Shown(number=value)
         assert b"0x" not in encode(raised.value), "an address differs between replicas"
         assert decode(encode(raised.value)).errors()[0]["input"] == expected
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (dict[int, int], {object(): 1}),
+        (dict[Any, int], {object(): "a"}),
+        (Annotated[Cat | Dog, pydantic.Field(discriminator="kind")], {"kind": object()}),
+    ],
+)
+def test_validation_error_has_no_address_of_a_key_or_tag(annotation: Any, value: Any) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(annotation).validate_python(value)
+    assert b"0x" not in encode(raised.value)
+    assert "0x" not in _traceback.text(raised.value)
+    assert "<object object>" in str(decode(encode(raised.value)))
 
 
 def test_validation_error_sends_no_hidden_input() -> None:

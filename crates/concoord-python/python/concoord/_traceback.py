@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import traceback
 
+from concoord._host.version import is_old_worker
+
 CUT_LENGTH = 4096
 """How much remains of a message that is too large for a reply."""
+
+ADDRESS = re.compile(r" at 0x[0-9a-f]{6,}")
+"""The default `repr` contains an address, which differs between replicas."""
+
+INPUT = re.compile(r", input_value=.{0,200}?(?=, input_type=)")
+"""Pydantic shortens the input in a message, and may leave a part of an address."""
 
 
 def text(error: BaseException) -> str:
     """Format a traceback. Name files as they are imported, without the folder they are in."""
     summary = traceback.TracebackException.from_exception(error)
     _shorten(summary)
-    return "".join(summary.format())
+    return "".join(map(_without_addresses, summary.format()))
 
 
 def frames(error: BaseException) -> str:
@@ -41,6 +50,12 @@ def user_text(error: BaseException) -> str:
     hidden = ("concoord/_", "importlib/", "<frozen importlib")
     summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(hidden)]
     return "".join(summary.format()).rstrip()
+
+
+def _without_addresses(part: str) -> str:
+    """Return a part of a traceback. If it is an error of pydantic, leave out what may differ."""
+    is_pydantic = part.lstrip(" |").startswith("pydantic_core._pydantic_core.ValidationError: ")
+    return ADDRESS.sub("", INPUT.sub("", part)) if is_pydantic and not is_old_worker() else part
 
 
 def _shorten(summary: traceback.TracebackException | None) -> None:

@@ -7,7 +7,6 @@ the method of that name returns. So programs without pydantic get the errors as 
 from __future__ import annotations
 
 import contextlib
-import re
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -21,12 +20,6 @@ NAME = "pydantic_core._pydantic_core", "ValidationError"
 
 INPUT_BYTES_MAX = 16 << 10
 """Limit for the input of one error. Each missing field repeats the input of the whole model."""
-
-_ADDRESS = re.compile(r" at 0x[0-9a-f]+")
-"""The default `repr` contains an address, which differs between replicas."""
-
-_INPUT = re.compile(r", input_value=.{0,200}?(?=, input_type=)")
-"""Pydantic shortens the input in a message, and may leave a part of an address."""
 
 
 def is_validation_error(error: BaseException) -> bool:
@@ -43,12 +36,13 @@ def parts(error: Any) -> tuple[tuple[str], Attributes]:
         if id(value) not in sendable:
             sendable[id(value)] = value, _sendable(value)
         line["input"] = sendable[id(value)][1]
+        line["loc"], line["msg"] = tuple(map(_stable, line["loc"])), _stable(line["msg"])
         if "ctx" in line:
-            line["ctx"] = {name: _sendable(each) for name, each in line["ctx"].items()}
+            line["ctx"] = {name: _sendable(_stable(each)) for name, each in line["ctx"].items()}
     message = str(error)
     if any(value is not sent for value, sent in sendable.values()):
-        message = _INPUT.sub("", message)
-    return (message,), list(attributes.items())
+        message = _traceback.INPUT.sub("", message)
+    return (_stable(message),), list(attributes.items())
 
 
 def described(error: Any) -> Values:
@@ -95,9 +89,14 @@ def _details(core: Any, line: Values) -> Any:
     return {**details, "type": custom}
 
 
+def _stable(value: Any) -> Any:
+    """Remove addresses from a text. Pydantic puts the `repr` of keys and tags into its errors."""
+    return _traceback.ADDRESS.sub("", value) if isinstance(value, str) else value
+
+
 def _sendable(value: Any) -> Any:
     """Return the value, or a text if it is large or has no encoding."""
     try:
         return value if len(encode(value)) <= INPUT_BYTES_MAX else _traceback.cut(value)
     except (TypeError, ValueError):
-        return _ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]
+        return _traceback.ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]
