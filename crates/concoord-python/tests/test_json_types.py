@@ -273,6 +273,11 @@ def test_model_with_tags_is_validated_too(dev: Dev) -> None:
     assert dev.ask("POST", "call/Shop/add_line", [instance("Line", unitPrice=0)]) == "422 raised"
 
 
+def test_model_gets_no_number_that_has_lost_digits(dev: Dev) -> None:
+    assert refused(dev, "Shop/add_line", [{"unitPrice": 1234567890.1234567}]) == ["line.unitPrice"]
+    assert refused(dev, "Shop/add_line", [{"unitPrice": 1.5, "count": 1e18}]) == ["line.count"]
+
+
 def test_nested_unions_take_no_exponential_time(dev: Dev) -> None:
     value: Any = 5
     for _ in range(90):

@@ -5,6 +5,7 @@ Only a hosted class imports pydantic: this module meets its types only if one ha
 
 from __future__ import annotations
 
+import decimal
 import functools
 import importlib
 import json
@@ -12,7 +13,7 @@ from typing import Any
 
 from concoord._json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._json.schemas import Definitions, Schema, expected, names_of, type_of
-from concoord._json.shape import Memo, Shape
+from concoord._json.shape import SINGLE, Memo, Shape
 from concoord._models import checks
 from concoord._models.effort import Effort, call_budget, refuse_huge_numbers
 
@@ -68,12 +69,27 @@ def _adapter(cls: type) -> Any:
     return importlib.import_module("pydantic").TypeAdapter(cls)
 
 
+@functools.cache
+def _generator() -> type:
+    """Return a generator of schemas that marks the numbers which become a `Decimal`."""
+    base: Any = importlib.import_module("pydantic.json_schema").GenerateJsonSchema
+
+    def decimal_schema(self: Any, schema: Schema) -> Any:
+        described = base.decimal_schema(self, schema)
+        for each in described.get("anyOf", ()):
+            if each.get("type") == "number":
+                each["format"] = "decimal"
+        return described
+
+    return type("Generator", (base,), {"decimal_schema": decimal_schema})
+
+
 def _schema(adapter: Any, mode: str, annotation: Any, definitions: Definitions) -> Schema:
     prefix = definitions.prefix()
     try:
         # Only for a list of types does pydantic put the outermost class into the definitions, too.
         schemas, shared = adapter.json_schemas(
-            [(0, mode, adapter)], ref_template=prefix + "{model}"
+            [(0, mode, adapter)], ref_template=prefix + "{model}", schema_generator=_generator()
         )
         parts = json.loads(json.dumps([schemas[0, mode], shared.get("$defs", {})], allow_nan=False))
     except Exception:
@@ -108,6 +124,12 @@ def _check_types(schema: Any, value: Any, definitions: Definitions) -> None:
     fitting = [it for it in definitions.alternatives(schema) if kind in definitions.types(it)]
     if not fitting:
         raise MismatchError(expected(names_of(definitions.types(schema)), value))
+    if type(value) is float:
+        # These refuse a number that has lost digits.
+        if all(it.get("type") == "integer" for it in fitting):
+            SINGLE[int].read(value, {})
+        elif all(it.get("type") == "integer" or it.get("format") == "decimal" for it in fitting):
+            SINGLE[decimal.Decimal].read(value, {})
     if kind == "object" and len(fitting) > 1:
         fitting = [it for it in fitting if _has_tags(it, value)]
     if len(fitting) != 1 or kind not in {"array", "object"}:
