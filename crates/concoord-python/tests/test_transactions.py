@@ -229,6 +229,24 @@ def test_proxy_creates_its_object_again_after_it_has_removed_it(session) -> None
     assert stock.get() == 3
 
 
+def test_call_right_behind_a_removal_creates_the_object_with_its_arguments(session) -> None:
+    async def main():
+        stock = aio.Counter(session=session, name="behind", value=3)
+
+        async def remove():
+            async with session.transaction():
+                await concoord.remove(stock)
+
+        async def increment():
+            await stock.increment()
+
+        await stock.get()
+        await asyncio.gather(remove(), increment())
+        return await stock.get()
+
+    assert asyncio.run(main()) == 4
+
+
 def test_removal_of_a_hosted_object_ends_its_watches(session) -> None:
     ledger = Place(session).ledger()
     changes = ledger.watch()

@@ -76,11 +76,16 @@ class Transaction(Block):
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
         """Whatever the outcome, a proxy whose object may be gone must create it again."""
+        # Calls may follow at once, and the reply to an earlier creation may still arrive.
+        self._create_again()
         try:
             yield
         finally:
-            for callee in self._removed:
-                callee.create_again()
+            self._create_again()
+
+    def _create_again(self) -> None:
+        for callee in self._removed:
+            callee.create_again()
 
     async def __aenter__(self) -> Self:
         """Collect the calls of this task from now on."""
