@@ -44,7 +44,8 @@ def _copy_exception(error: BaseException, copies: dict[int, BaseException | None
     """
     cls: Any = type(error)
     if errors.is_validation_error(error):
-        return errors.create((), copy(errors.described(error))) or error
+        created = errors.create((), copy(errors.described(error))) or error
+        return created.with_traceback(error.__traceback__)
     copies[id(error)] = None
     args = tuple(_copy_part(part, copies) for part in error.args)
     # The first base that is not written in Python. It runs no code of the class.
