@@ -435,3 +435,50 @@ def test_exception_with_a_cycle_and_a_cause_is_copied() -> None:
     assert copied.args[0] is copied.inner is copied.__cause__
     assert copied.inner.args == (["a"],)
     assert copied.itself is copied is not outer
+
+
+def noted(method):
+    @functools.wraps(method)
+    def run(self, *args):
+        method(self, *args)
+        self.note()
+
+    return run
+
+
+class Purse:
+    def __init__(self):
+        self.reset()
+
+    @concoord.atomic
+    def reset(self):
+        self.balance = 0
+
+    @concoord.atomic
+    def add(self, amount):
+        self.balance += amount
+        return self.balance
+
+    @concoord.atomic
+    def fail(self):
+        raise KeyError
+
+    @concoord.atomic
+    def note(self):
+        concoord.get(Purse, "log").fail()
+
+    @noted
+    @concoord.atomic
+    def pay(self, to):
+        self.balance -= concoord.get(Purse, to).add(5)
+
+
+def test_new_object_stays_exactly_if_its_atomic_method_has_kept_its_changes() -> None:
+    objects = LocalObjects(Purse)
+    with pytest.raises(KeyError):
+        objects.get(Purse, "alice").fail()
+    assert objects.names(Purse) == []
+    with pytest.raises(KeyError):
+        objects.get(Purse, "alice").pay("bob")
+    balances = {name: objects.get(Purse, name).add(0) for name in objects.names(Purse)}
+    assert balances == {"alice": -5, "bob": 5}

@@ -324,6 +324,23 @@ def test_all_models_of_a_call_share_one_budget(shop: Any) -> None:
     assert shop.all() == [Route.model_construct(first=turns(10))]
 
 
+def test_all_calls_of_a_transaction_share_one_budget(shop: Any) -> None:
+    def keep_many() -> None:
+        with shop.session.transaction():
+            for _ in range(200):
+                shop.keep(raw(Route, first=turns(10)))
+
+    with pytest.raises(ValueError, match="take too long"):
+        keep_many()
+    assert shop.all() == []
+
+
+def test_long_list_in_a_union_with_a_scalar_takes_no_budget() -> None:
+    budget = effort.Budget()
+    effort.Effort(pydantic.TypeAdapter(str | list[int]).core_schema).count([1] * 1000, budget)
+    assert budget.steps < 10
+
+
 def test_local_objects_have_a_budget_for_each_call(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(effort, "STEPS_MAX", 1000)
     shop, route = LocalObjects(Shop).get(Shop), Route(first=turns(5))

@@ -76,7 +76,7 @@ def test_timer_may_call_what_is_no_method_of_the_class(cls: type, method: str) -
 def test_worker_warns_of_an_unknown_method(capfd) -> None:
     with WorkerProcess("waiting.Alarm") as worker:
         assert worker.call("set", 1, "rung") is None
-    assert "WARNING: a timer of the object '' will fail" in capfd.readouterr().err
+    assert "WARNING: the object '' has set a timer" in capfd.readouterr().err
 
 
 def test_version_1_accepts_an_unknown_method() -> None:

@@ -34,6 +34,7 @@ from concoord._host.host import removed_error
 from concoord._host.saved_object import SavedObject
 from concoord._host.state import describe
 from concoord._interface import ATOMIC
+from concoord._models.effort import call_budget
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -88,8 +89,9 @@ class AtomicHost(FencingHost):
         self._used: set[Key] = set()
         self._detached = self._ended, 0
         """A list of ended calls, and how many of their results are copies."""
-        self._kept_depth: int | None = None
-        """How many savepoints were around the last atomic method that has returned."""
+        self._tentative: set[tuple[Key, int]] = set()
+        """The new objects that go again if their atomic method fails, each with the number of
+        savepoints around that method."""
         self._is_creating = False
         self.may_create = True
         """False while a quota refuses new objects to the current step."""
@@ -102,6 +104,7 @@ class AtomicHost(FencingHost):
         self._leave()
         if not self._callers and not self._savepoints:
             self._used.clear()
+            call_budget.steps = 0
         return super().method_for_read(class_name, name, method)
 
     def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
@@ -121,7 +124,8 @@ class AtomicHost(FencingHost):
         try:
             for timer in waits.timers:
                 if timer.number > before:
-                    _check_method(key, instance, timer.method)
+                    is_lost_call = not waits.is_timer(timer.number)
+                    _check_method(key, instance, timer.method, must_exist=is_lost_call)
         except AttributeError:
             waits.stop_timers_after(before)
             raise
@@ -129,15 +133,17 @@ class AtomicHost(FencingHost):
 
     def _create_and_call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
         is_atomic = hasattr(self._classes[key[0]].callables.get(method), ATOMIC)
-        is_new, self._kept_depth = self._peek(key) is None, None
+        mark = key, len(self._savepoints)
+        if is_atomic and self._peek(key) is None:
+            self._tentative.add(mark)
         try:
             return super()._create_and_call(key, method, *args, **kwargs)
         except BaseException as error:
-            # A decorator around the atomic method may raise after that has kept its changes.
-            is_undone = _is_failure(error) and self._kept_depth != len(self._savepoints)
-            if is_new and is_atomic and is_undone:
+            if _is_failure(error) and mark in self._tentative:
                 self.remove(*key)
             raise
+        finally:
+            self._tentative.discard(mark)
 
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
@@ -168,9 +174,18 @@ class AtomicHost(FencingHost):
             _check_result(result if is_for_client else None)
             return result
 
-        result = self._with_savepoint(key, run, _is_failure)
-        self._kept_depth = len(self._savepoints)
-        return result
+        if not self._tentative or self._is_creating:
+            return self._with_savepoint(key, run, _is_failure)
+        has_failed = False
+        try:
+            return self._with_savepoint(key, run, _is_failure)
+        except BaseException as error:
+            has_failed = _is_failure(error)
+            raise
+        finally:
+            # Its changes are kept, even if a decorator around it raises later.
+            if not has_failed:
+                self._tentative.discard((key, len(self._savepoints)))
 
     def _can_wait(self) -> bool:
         is_clients_call = _waits.current().command is not None and not self._callers
@@ -411,7 +426,7 @@ def _check_method(key: Key, instance: object, method: str, *, must_exist: bool =
         # Release 2.0 accepts such a timer, so its programs must keep working in a cluster.
         if must_exist or not _version.is_worker:
             raise AttributeError(message)
-        sys.stderr.write(f"WARNING: a timer of the object {key[1]!r:.200} will fail: {message}\n")
+        sys.stderr.write(f"WARNING: the object {key[1]!r:.200} has set a timer, but {message}\n")
 
 
 def _is_failure(error: BaseException) -> bool:

@@ -64,7 +64,6 @@ class Host(abc.ABC):
 
     def method(self, class_name: str, name: str, method: str) -> Any:
         """Return a method of the object of this step. Create the object if it does not exist."""
-        call_budget.steps = 0
         key, _waits.current().name = (class_name, name), name
         instance = self._peek(key)
         if instance is None:
@@ -76,7 +75,6 @@ class Host(abc.ABC):
 
     def creator(self, class_name: str, name: str, _method: str) -> Any:
         """Return the function that creates an object with arguments if it does not exist."""
-        call_budget.steps = 0
         key, _waits.current().name = (class_name, name), name
         return functools.partial(self._init, key) if self._peek(key) is None else _exists
 
@@ -85,7 +83,6 @@ class Host(abc.ABC):
 
         Return `None` for other methods: the read may have been sent before an upgrade.
         """
-        call_budget.steps = 0
         hosted = self._classes[class_name]
         if method not in hosted.read_only:
             return None
@@ -100,7 +97,8 @@ class Host(abc.ABC):
 
         They are converted before `finder` runs, so that invalid ones create no object.
         """
-        call_budget.steps = 0
+        if finder == "method_for_read":
+            call_budget.steps = 0
         is_read = method in self._classes[class_name].read_only
         typed = self._json_methods.get(class_name, INIT if method == CREATE else method)
         if typed is None or (finder == "method_for_read" and not is_read):

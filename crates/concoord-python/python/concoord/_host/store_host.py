@@ -132,6 +132,7 @@ class StoreHost(Host):
 
     def begin_step(self, step: Step, /) -> None:
         """Begin a step. Each call passes here, so the usual case calls no further method."""
+        call_budget.steps = 0
         if self._removed:
             self._finish_removals()
         key = step[4]
@@ -156,7 +157,6 @@ class StoreHost(Host):
 
     def method(self, class_name: str, name: str, method: str) -> Any:
         """Return a method of the object of this step. Its call creates the object, if need be."""
-        call_budget.steps = 0
         hosted = self._classes[class_name]
         # The log contains a read if that acknowledges replies.
         if method in hosted.changing_nothing:

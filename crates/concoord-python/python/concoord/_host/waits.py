@@ -255,6 +255,10 @@ class Waits:
         message = "call_when_lost needs ConCoord 2.1 or later on all replicas"
         raise RuntimeError(message)
 
+    def is_timer(self, number: int) -> bool:
+        """Return whether a number is that of a pending call of `call_later`."""
+        return number in self._due
+
     def stop_timer(self, number: int) -> bool:
         """Stop a timer. Return False if it has fired or was stopped before."""
         self._check_may_change("cancel_later")

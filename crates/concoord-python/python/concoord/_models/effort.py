@@ -31,6 +31,7 @@ _INT_LIMIT = 10**DIGITS_MAX
 _CONTAINERS = (dict, list, tuple, set, frozenset)
 _TEXTS = (str, bytes, bytearray)
 _CHARACTERS_PER_STEP = 16
+_SCALARS = {"none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum"}
 _RECORDS = {"model-fields", "typed-dict", "dataclass-args", "arguments", "named-tuple"}
 
 
@@ -41,7 +42,7 @@ class Budget:
 
 
 call_budget = Budget()
-"""For all arguments of a call. A host resets it when it looks for the method."""
+"""For all arguments of a call or a transaction. A host resets it for each step and each read."""
 
 
 class Effort:
@@ -73,7 +74,9 @@ class Effort:
                 budget.steps += is_repeated
                 is_repeated = is_repeated or schema["type"] == "union"
             if budget.steps > STEPS_MAX:
-                message = "validation would take too long: give unions a field as discriminator"
+                message = (
+                    "validation would take too long: send less, or give unions a discriminator"
+                )
                 raise ValueError(message)
 
     def _parts(self, schema: Schema, value: Any) -> Pairs:
@@ -97,7 +100,9 @@ class Effort:
         if kind == "definition-ref":
             return [self._definitions[schema["schema_ref"]]]
         if kind == "union":
-            return [it[0] if isinstance(it, tuple) else it for it in schema["choices"]]
+            members = (it[0] if isinstance(it, tuple) else it for it in schema["choices"])
+            # The first one is free, and these refuse a container at once.
+            return sorted(members, key=lambda it: it["type"] in _SCALARS)
         if kind == "tagged-union":
             return _tagged(schema, value)
         keys = "schema", "lax_schema", "python_schema", "arguments_schema"
