@@ -343,9 +343,12 @@ def test_long_list_in_a_union_with_a_scalar_takes_no_budget() -> None:
 
 def test_local_objects_have_a_budget_for_each_call(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(effort, "STEPS_MAX", 1000)
-    shop, route = LocalObjects(Shop).get(Shop), Route(first=turns(5))
+    objects = LocalObjects(Shop)
+    shop, route = objects.get(Shop), Route(first=turns(5))
     with pytest.raises(ValueError, match="take too long"):
         shop.keep([route.model_copy() for _ in range(20)])
+    with pytest.raises(ValueError, match="take too long"), objects.transaction():
+        [shop.keep(route) for _ in range(20)]
     shop.keep(route)
     assert shop.all() == [route]
 

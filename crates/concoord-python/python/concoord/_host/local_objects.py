@@ -97,6 +97,7 @@ class LocalObjects:
 
     def transaction(self) -> Block:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
+        call_budget.steps = 0
         return _Transaction(self)
 
     def advance(self, seconds: float = 0, **units: float) -> None:
@@ -157,7 +158,8 @@ class LocalObjects:
         self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
     ) -> Any:
         args, kwargs = copy((args, kwargs))
-        call_budget.steps = 0
+        if open_block() is None:
+            call_budget.steps = 0
         # Pickle visits each part.
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:

@@ -31,7 +31,10 @@ _INT_LIMIT = 10**DIGITS_MAX
 _CONTAINERS = (dict, list, tuple, set, frozenset)
 _TEXTS = (str, bytes, bytearray)
 _CHARACTERS_PER_STEP = 16
-_SCALARS = {"none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum"}
+_SCALARS = {
+    "none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum", "date", "time",
+    "datetime", "timedelta", "uuid", "is-instance",
+}  # fmt: skip
 _RECORDS = {"model-fields", "typed-dict", "dataclass-args", "arguments", "named-tuple"}
 
 
