@@ -18,6 +18,8 @@
 mod budget;
 mod calls;
 mod connections;
+mod console;
+mod inventory;
 mod objects;
 mod openapi;
 mod overview;

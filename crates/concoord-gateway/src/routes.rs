@@ -18,18 +18,10 @@ use crate::reply::{self, HttpReply};
 use crate::request::{header, parameters};
 use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
-use crate::{FaultInjection, GatewayConfig, ReplicaFault, objects, openapi, overview, site, watch};
-
-/// The path, the content type and the content of each file that needs no token.
-const FILES: [(&str, &str, &str); 7] = [
-    ("/", "text/html; charset=utf-8", include_str!("../console/index.html")),
-    ("/console.css", "text/css", include_str!("../console/console.css")),
-    ("/console.js", "text/javascript", include_str!("../console/console.js")),
-    ("/common.js", "text/javascript", include_str!("../console/common.js")),
-    ("/forms.js", "text/javascript", include_str!("../console/forms.js")),
-    ("/plots.js", "text/javascript", include_str!("../console/plots.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("../console/icon.svg")),
-];
+use crate::{
+    FaultInjection, GatewayConfig, ReplicaFault, console, inventory, objects, openapi, overview,
+    site, watch,
+};
 
 pub(crate) struct Gateway {
     pub(crate) config: GatewayConfig,
@@ -64,8 +56,8 @@ impl Gateway {
             return Ok(reply::whole("text/plain", "ok\n"));
         }
         site::check_host(&head.headers, &self.config.hosts)?;
-        if let Some((_, kind, text)) = FILES.iter().find(|(path, ..)| *path == head.uri.path()) {
-            return Ok(reply::whole(kind, *text));
+        if let Some(file) = console::file(head.uri.path()) {
+            return Ok(file);
         }
         site::check_origin(&head.headers, &self.config.hosts)?;
         // Read no body before the replicas have accepted the token.
@@ -137,6 +129,8 @@ impl Gateway {
             ("GET", ["status"]) => {
                 overview::status(token_client, self.faults(token_client).is_some()).await?
             }
+            ("GET", ["classes"]) => inventory::classes(token_client).await?,
+            ("GET", ["quotas"]) => inventory::quotas(token_client).await?,
             ("GET", ["openapi.json"]) => openapi::document(token_client).await?,
             ("POST", ["members", address, "kill"]) => {
                 self.inject(token_client, address, ReplicaFault::Kill)?

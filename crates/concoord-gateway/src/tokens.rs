@@ -66,7 +66,7 @@ pub(crate) struct TokenClient {
 pub(crate) struct Classes {
     interfaces: Rc<Interfaces>,
     /// The cluster version is at least this one.
-    version: Version,
+    pub(crate) version: Version,
 }
 
 impl Tokens {

@@ -6,6 +6,7 @@ use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_protocol::message::Status;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::value::{SizeLimit, ValueError, ValueWriter};
 
 use crate::session::Reply;
@@ -93,6 +94,10 @@ pub(crate) fn default_class(reply: Reply) -> Result<String, Error> {
 
 pub(crate) fn status(reply: Reply) -> Result<Status, Error> {
     if let Reply::Status(status) = reply { Ok(*status) } else { Err(mixed_up()) }
+}
+
+pub(crate) fn quotas(reply: Reply) -> Result<Option<QuotaStatus>, Error> {
+    if let Reply::Quotas(status) = reply { Ok(status.map(|it| *it)) } else { Err(mixed_up()) }
 }
 
 /// The session answers each query with a reply of its type, so callers never see this error.

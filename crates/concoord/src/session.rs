@@ -77,6 +77,7 @@ use concoord_protocol::call::{Origin, Outcome, SessionId, SessionPassword};
 use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::SESSION_TIMEOUT;
 use concoord_protocol::message::{Request, Status, write_frame};
+use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::view::ClusterId;
 
 use self::calls::Calls;
@@ -107,6 +108,7 @@ pub(crate) enum Query {
     Ready,
     Interface,
     Status,
+    Quotas,
 }
 
 /// The successful result of a call or query.
@@ -120,6 +122,8 @@ pub enum Reply {
     Interface(Interface),
     /// The status of the replica.
     Status(Box<Status>),
+    /// The quotas of the cluster and its usage, if it has any.
+    Quotas(Option<Box<QuotaStatus>>),
 }
 
 /// The health of a client's session.

@@ -23,6 +23,7 @@ use concoord_auth::Channel;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::QuotaStatus;
 
 pub use self::async_finding::Objects;
 pub use self::async_resource::{Resource, ResourceGuard};
@@ -223,6 +224,12 @@ impl Client {
     /// See [`Error`].
     pub async fn status(&self) -> Result<Status, Error> {
         reply::status(self.query(Query::Status).await?)
+    }
+
+    /// Returns the quotas and the usage. The cluster must have version 2. The gateway uses this.
+    #[doc(hidden)]
+    pub async fn quotas(&self) -> Result<Option<QuotaStatus>, Error> {
+        reply::quotas(self.query(Query::Quotas).await?)
     }
 
     /// Returns the health of the session; `None` once the client is closed.

@@ -132,6 +132,9 @@ impl Session {
             Answer::Status(status) => {
                 self.answer_queries(Query::Status, &Ok(Reply::Status(status)));
             }
+            Answer::Quotas(status) => {
+                self.answer_queries(Query::Quotas, &Ok(Reply::Quotas(status.map(Box::new))));
+            }
             Answer::Waiting(why) => self.replica_waits(now, why),
             Answer::Members(members) => self.route.set_members(members),
             Answer::Leader(leader) => {
@@ -149,7 +152,6 @@ impl Session {
             // Answers to operators and backups, which have no session.
             | Answer::Admin(_)
             | Answer::ClassNames(_)
-            | Answer::Quotas(_)
             | Answer::Backup(..)
             | Answer::Part(_)
             | Answer::NoBackup(_) => {}

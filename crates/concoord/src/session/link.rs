@@ -593,6 +593,7 @@ impl Session {
             Query::Ready => return,
             Query::Interface => Request::Interface(self.class.clone().unwrap_or_default()),
             Query::Status => Request::Status,
+            Query::Quotas => Request::Quotas,
         };
         if let Link::Up(connection) = &mut self.link {
             connection.expect_answer(now);

@@ -1,0 +1,33 @@
+//! The files of the console. They are part of the program, and need no token.
+
+use crate::reply::{self, HttpReply};
+
+macro_rules! files {
+    ($($name:literal,)*) => {
+        &[$(($name, include_str!(concat!("../console/", $name)))),*]
+    };
+}
+
+/// The name and the content of each file.
+const FILES: &[(&str, &str)] = files![
+    "common.js",
+    "console.css",
+    "console.js",
+    "forms.js",
+    "icon.svg",
+    "index.html",
+    "plots.js",
+];
+
+/// Returns the file at the path of a request.
+pub(crate) fn file(path: &str) -> Option<HttpReply> {
+    let wanted = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
+    let (name, content) = FILES.iter().find(|(name, _)| *name == wanted)?;
+    let content_type = match name.rsplit_once('.')?.1 {
+        "html" => "text/html; charset=utf-8",
+        "css" => "text/css",
+        "svg" => "image/svg+xml",
+        _ => "text/javascript",
+    };
+    Some(reply::whole(content_type, *content))
+}

@@ -1,0 +1,51 @@
+//! What a cluster holds: its classes with the numbers of their objects, and the size of its data.
+
+use concoord::{Arguments, Error, Refusal};
+use concoord_protocol::builtin;
+use concoord_protocol::classes::ClassList;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::Quota;
+use concoord_protocol::version::Version;
+use serde_json::{Value as Json, json};
+
+use crate::problem::Problem;
+use crate::tokens::TokenClient;
+
+/// Lists the classes. They have no counts in a cluster of version 1, or for a token that may not
+/// read all objects.
+pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem> {
+    let classes = token_client.classes().await?;
+    let mut counted = ClassList::default();
+    if classes.version >= Version::V2 {
+        match token_client.client.call(Operation::ListClasses.method(), &Arguments::default()).await
+        {
+            Err(Error::Refusal(Refusal::Denied(_))) => {}
+            list => counted = ClassList::from_value(&list?).unwrap_or_default(),
+        }
+    }
+    let described = classes.all().map(|interface| {
+        let summary = counted.classes.iter().find(|summary| summary.name == interface.class);
+        json!({
+            "class": interface.class,
+            "short_name": classes.name_of(interface),
+            "built_in": builtin::interface(&interface.class).is_some(),
+            "objects": summary.map(|summary| summary.objects),
+        })
+    });
+    Ok(described.collect())
+}
+
+/// Returns what `concoord quota --json` prints; null while the cluster has no quotas.
+pub(crate) async fn quotas(token_client: &TokenClient) -> Result<Json, Problem> {
+    if token_client.classes().await?.version < Version::V2 {
+        return Ok(Json::Null);
+    }
+    let Some(status) = token_client.client.quotas().await? else { return Ok(Json::Null) };
+    let of = |quota| json!({ "used": status.usage.of(quota), "quota": status.limits.of(quota) });
+    Ok(json!({
+        "stored": of(Quota::Stored),
+        "memory": of(Quota::Memory),
+        "records": status.records,
+        "refusing": status.refusing.name(),
+    }))
+}
