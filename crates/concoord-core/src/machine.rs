@@ -17,6 +17,7 @@ mod calls;
 mod catalog;
 mod directory;
 mod encoding;
+pub(crate) mod events;
 mod guards;
 mod hosted_steps;
 mod idempotency;
@@ -247,6 +248,7 @@ impl Machine {
         if term >= self.state.view.fork.term && !version1::reuses_lost_steps(&self.state) {
             self.state.skip_steps_lost_by_force();
         }
+        self.state.events.follow_rules();
         self.state.idempotency_keys.expire(self.state.clock_ms);
         self.objects.fire_due(&mut Applying { index, state: &mut self.state, effects });
     }
@@ -299,6 +301,7 @@ impl Machine {
                     at.checkpoint();
                 }
             }
+            Command::Publish(object) => self.start_publishing(object),
             Command::Skip(step) => steps.skip(at, step),
             // Several leaders may have decided. The first decision in the log counts.
             Command::EndUpgrade(id, _) | Command::PauseForUpgrade(id)

@@ -354,6 +354,9 @@ impl Replica {
         base.machine.set_worker_due(due);
         for progress in done {
             let number = progress.number();
+            if base.machine.take_events(&progress) {
+                snapshots.record_events(number, &mut base.machine);
+            }
             match base.machine.done(&progress, |result| snapshots.record(number, result)) {
                 Some((answer, effect)) => {
                     health.record_answer(answer);

@@ -9,6 +9,7 @@ pub mod call;
 pub mod classes;
 pub mod code;
 pub mod error;
+pub mod events;
 pub mod fingerprint;
 pub mod interface;
 pub mod json_mark;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::events::EventUsage;
 use crate::value::{Arguments, Exception, Value};
 
 /// The module and the name of the exception that a refused call raises. It is no
@@ -63,6 +64,8 @@ pub struct QuotaStatus {
     pub records: u64,
     /// What the cluster refuses now.
     pub refusing: Refusing,
+    /// The events that the replica keeps now. The usage includes them.
+    pub events: EventUsage,
 }
 
 /// Displays a number of bytes, as in `1.5 GiB`.

@@ -21,7 +21,7 @@ use minicbor::data::Type;
 use num_bigint::{BigInt, Sign};
 
 pub use self::convert::FromValue;
-pub use self::encoded::EncodedArguments;
+pub use self::encoded::{EncodedArguments, encoded_item};
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
 pub use self::value_writer::{Collection, SizeLimit, TooLarge, ValueWriter};

@@ -343,6 +343,9 @@ impl<'py> Service<'py> {
     fn add(&mut self, done: StepProgress) -> PyResult<()> {
         let size = match &done {
             StepProgress::Ended(_, outcome) | StepProgress::Woken(_, _, outcome) => outcome.size(),
+            StepProgress::Emitted(_, it) => {
+                it.object.class.len() + it.object.name.len() + it.value.len()
+            }
             StepProgress::Parked(_) => 0,
         };
         if !self.done.is_empty() && self.done_bytes + size > FRAME_RESULTS_BYTES {

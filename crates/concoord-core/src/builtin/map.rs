@@ -1,5 +1,7 @@
 //! A dictionary that behaves like a Python `dict`.
 
+mod key_filter;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -8,6 +10,7 @@ use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::key_filter::KeyFilter;
 use super::interface_of;
 use super::page;
 use super::repr;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, SessionId};
+use concoord_protocol::call::{Call, CallId, ConnectionId, ObjectName, Origin, SessionId};
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::PerQuota;
@@ -50,6 +50,8 @@ pub enum Command {
     FirstQuotas(PerQuota),
     /// Refuse calls by this usage, which the leader had at the checkpoint with that index.
     Usage(u64, PerQuota),
+    /// Make this built-in or embedded object publish its changes as events, unless it does.
+    Publish(ObjectName),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -94,6 +96,7 @@ impl Command {
             Self::Call(call) => call.size(),
             Self::Acknowledge { received, .. } => 8 * received.len() + 32,
             Self::Open(_, _, origin) => 64 + origin.host.len() + origin.program.len(),
+            Self::Publish(object) => 32 + object.class.len() + object.name.len(),
             Self::Close(_)
             | Self::Expire(_)
             | Self::Skip(..)
@@ -125,6 +128,7 @@ impl fmt::Display for Command {
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
             Self::FirstQuotas(_) => f.write_str("set the first quotas"),
+            Self::Publish(object) => write!(f, "publish the changes of {object}"),
             Self::Usage(checkpoint, _) => write!(f, "report the usage at {checkpoint}"),
             Self::Wake => f.write_str("fire timers"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),

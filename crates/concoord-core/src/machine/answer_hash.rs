@@ -1,13 +1,13 @@
 //! Hashes of the answers of hosted objects. Replicas compare them to detect divergence.
 
 use concoord_protocol::call::{CallId, Outcome};
-use concoord_protocol::message::StepProgress;
+use concoord_protocol::message::{Emitted, StepProgress};
 use concoord_protocol::value::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::entry::StepId;
 
-/// The hash of an answer: a result, an exception, or the fact that a call is parked.
+/// The hash of an answer: a result, an exception, an event, or the fact that a call is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AnswerHash {
     /// The entry that contains the step.
@@ -25,11 +25,17 @@ impl AnswerHash {
             StepProgress::Ended(_, outcome) => (0, step.into(), hash_of(outcome)),
             StepProgress::Parked(_) => (1, CallId::from(step), 0),
             StepProgress::Woken(_, woken, outcome) => (2, *woken, hash_of(outcome)),
+            StepProgress::Emitted(_, event) => (3, CallId::default(), hash_of_event(event)),
         };
         let parts = [kind, call.session.0, call.sequence];
         let hash = xxh3_64_with_seed(parts.map(u64::to_le_bytes).as_flattened(), answer);
         Self { index, step, hash }
     }
+}
+
+fn hash_of_event(Emitted { object, value, place }: &Emitted) -> u64 {
+    let parts = [object.class.as_bytes(), object.name.as_bytes(), value];
+    parts.into_iter().fold((*place).into(), |hash, part| xxh3_64_with_seed(part, hash))
 }
 
 /// Hashes only the class of an exception. Its text and its traceback may contain paths and memory

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{Call, IdempotencyKey, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
+use concoord_protocol::events;
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{EncodedOrigin, HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
@@ -94,7 +95,7 @@ pub(super) fn run(
                     Ok(page)
                 }
                 (Operation::Revoke, _) => revoke(at.state, &arguments),
-                (Operation::SetQuotas, _) => at.state.quotas.change(&arguments),
+                (Operation::SetQuotas, _) => set_quotas(at, steps, &arguments),
                 _ if operation.must_bypass_log() => {
                     Err(Exception::builtin("TypeError", "this read must bypass the log"))
                 }
@@ -396,10 +397,29 @@ fn watch(
 
 /// Deletes an object of this process. Returns whether it existed.
 fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, name: &str) -> Value {
-    let Some(id) = at.state.directory.find(class, name) else { return false.into() };
+    let name = ObjectName { class: class.into(), name: name.into() };
+    let Some(id) = at.state.find(&name) else {
+        at.state.events.stop_publishing(&name);
+        return false.into();
+    };
     let existed = objects.is_listed(at.state, id);
-    objects.remove(at, id, &ObjectName { class: class.into(), name: name.into() });
+    objects.remove(at, id, &name);
     existed.into()
+}
+
+/// Changes the quotas, and the limit of events.
+fn set_quotas(
+    at: &mut Applying<'_>,
+    steps: &mut HostedSteps,
+    arguments: &Arguments,
+) -> Result<Value, Exception> {
+    let limit = events::chosen_limit(arguments)?;
+    let result = at.state.quotas.change(arguments)?;
+    if let Some(bytes) = limit {
+        at.state.events.set_limit(bytes);
+        steps.send_internal(at, HostedStep::Wake);
+    }
+    Ok(result)
 }
 
 /// Records a revocation.

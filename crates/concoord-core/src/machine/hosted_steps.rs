@@ -3,7 +3,7 @@
 //! These records may differ between replicas, since workers finish at different times. So no
 //! decision about a call depends on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answer_hash::AnswerHash;
 use super::applying::{Applying, Effect, outcome_of};
+use super::events::Rules;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::CallStatus;
 use super::state::State;
@@ -36,6 +37,8 @@ pub(crate) struct HostedSteps {
     /// The log time at which the next timer of the worker fires, as it reported last.
     pub(super) due: Option<u64>,
     ran_skipped_call: bool,
+    /// The rules for the events of the unfinished steps, each from the step with that number on.
+    event_rules: VecDeque<(u64, Rules)>,
 }
 
 /// Sending steps.
@@ -56,7 +59,8 @@ impl HostedSteps {
         let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
         let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
         let Some(upgrade) = at.state.upgrade.as_mut().filter(|upgrade| upgrade.is_paused) else {
-            return at.emit(Effect::Host(self.add(unfinished, step)));
+            let call = self.add(unfinished, step, at.state.events.rules);
+            return at.emit(Effect::Host(call));
         };
         let name_bytes = step.object_mut().map_or(0, |object| object.name.len());
         let context_bytes = step.call().map_or(0, MethodCall::context_bytes);
@@ -86,7 +90,8 @@ impl HostedSteps {
         // Each step keeps the times of its original entry, so that no timer overtakes it. The
         // divergence check counts its result under the entry that ends the upgrade.
         for (unfinished, times, step) in deferred {
-            let call = self.add(Unfinished { index: at.index, ..unfinished }, step);
+            let call =
+                self.add(Unfinished { index: at.index, ..unfinished }, step, at.state.events.rules);
             at.emit(Effect::HostDeferred(unfinished.index, times, call));
         }
         // Timers may have become due, and the migration may have set new ones.
@@ -103,13 +108,16 @@ impl HostedSteps {
         }
     }
 
-    fn add(&mut self, unfinished: Unfinished, step: HostedStep) -> HostedCall {
+    fn add(&mut self, unfinished: Unfinished, step: HostedStep, rules: Rules) -> HostedCall {
         let last = self.unfinished.last_key_value();
         debug_assert!(
             last.is_none_or(|(_, last)| last.step < unfinished.step),
             "steps stay in order"
         );
         let number = self.next_number();
+        if self.event_rules.back().is_none_or(|(_, last)| *last != rules) {
+            self.event_rules.push_back((number, rules));
+        }
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.insert(number, unfinished);
@@ -131,6 +139,15 @@ impl HostedSteps {
             due: Some(due),
             ..Self::default()
         };
+    }
+
+    /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
+    pub(super) fn event_rules(&mut self, number: u64) -> Option<Rules> {
+        self.unfinished.get(&number)?;
+        while self.event_rules.get(1).is_some_and(|(first, _)| *first <= number) {
+            self.event_rules.pop_front();
+        }
+        self.event_rules.front().map(|(_, rules)| *rules)
     }
 
     /// Returns the result of a step; `None` if the number belongs to a read.
@@ -161,6 +178,8 @@ impl StepResult {
         let answer = AnswerHash::new(index, id, &self.progress);
         state.answers = state.answers.wrapping_add(answer.hash);
         let effect = match (self.progress, id) {
+            // `Machine::take_events` has added it to the records.
+            (StepProgress::Emitted(..), _) => None,
             (StepProgress::Woken(_, call, outcome), _) => {
                 state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))

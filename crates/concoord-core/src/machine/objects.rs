@@ -159,6 +159,8 @@ impl Objects {
         }
         at.state.waits.remove(id);
         at.state.watches.remove(id);
+        // No event says what the object has lost.
+        at.state.events.stop_publishing(name);
         at.state.directory.remove(id);
         self.drop_instance(id);
     }
@@ -210,7 +212,10 @@ impl Objects {
         };
         let has_returned = matches!(outcome, Outcome::Returned(_));
         at.finish(id, outcome);
-        self.apply_effects(at, object, effects);
+        if has_returned {
+            at.state.publish(object, &effects);
+        }
+        self.apply_unpublished(at, object, effects);
         has_returned
     }
 
@@ -364,7 +369,7 @@ impl Objects {
         let instance = self.instances.get_mut(&object)?;
         let mut effects = Vec::new();
         let mut context = Context::new(step, call, thread, &mut effects);
-        context.is_watched = at.state.watches.count(object) > 0;
+        context.is_watched = at.state.watches.count(object) > 0 || at.state.is_publishing(object);
         let items = instance.items();
         let made = run(instance.as_mut(), &mut context);
         self.items = (self.items + instance.items()).saturating_sub(items);
@@ -385,8 +390,19 @@ impl Objects {
         }
     }
 
-    /// Applies the effects of a step. Then deletes the object if it is in its initial state again.
+    /// Publishes the changes of a step, and applies its effects.
     fn apply_effects(
+        &mut self,
+        at: &mut Applying<'_>,
+        object: ObjectId,
+        effects: Vec<ObjectEffect>,
+    ) {
+        at.state.publish(object, &effects);
+        self.apply_unpublished(at, object, effects);
+    }
+
+    /// Applies the effects of a step. Then deletes the object if it is in its initial state again.
+    fn apply_unpublished(
         &mut self,
         at: &mut Applying<'_>,
         object: ObjectId,

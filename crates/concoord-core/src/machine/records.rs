@@ -27,6 +27,13 @@ pub(super) enum Kind {
     Held = b'h',
     Watch = b'w',
     Watcher = b'v',
+    Publisher = b'b',
+    Event = b'e',
+    Dropped = b'd',
+    Numbering = b'l',
+    HostedEvent = b'E',
+    HostedDropped = b'D',
+    HostedNumbering = b'L',
 }
 
 impl Kind {
@@ -54,7 +61,8 @@ impl Saving {
     /// Sets a record, or deletes it.
     pub(super) fn set(&mut self, kind: Kind, key: &impl Serialize, value: Option<&impl Serialize>) {
         // These contain results of the worker, which replicas get at different indexes.
-        let has_version = !matches!(kind, Kind::Session | Kind::IdempotencyKey);
+        let has_version = !matches!(kind, Kind::Session | Kind::IdempotencyKey)
+            && !matches!(kind, Kind::HostedEvent | Kind::HostedDropped | Kind::HostedNumbering);
         let Some(value) = value else { return self.changes.delete(kind.key(key)) };
         let value = postcard::to_stdvec(value).expect("encoding into memory can't fail");
         self.changes.put(kind.key(key), if has_version { self.index } else { 0 }, value);

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::catalog::Catalog;
 use super::directory::{Directory, ObjectId};
+use super::events::Events;
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::quota_state::Quotas;
@@ -67,6 +68,7 @@ pub(crate) struct State {
     pub(crate) upgrade: Option<PendingUpgrade>,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(crate) quotas: Quotas,
+    pub(crate) events: Events,
 }
 
 impl State {
@@ -107,9 +109,15 @@ impl State {
     }
 
     /// Continues with step numbers, and so with fencing tokens, that the cluster can't have reached
-    /// before that time. This state may lack steps whose tokens clients have received.
+    /// before that time. This state may lack steps whose tokens clients have received. The same
+    /// applies to the positions of events.
     pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
-        self.step = self.step.max(time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS);
+        let unreached = time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS;
+        self.step = self.step.max(unreached);
+        // Version 1 has no events, and its snapshots have no room for their rules.
+        if self.has_store() {
+            self.events.skip_to(unreached);
+        }
     }
 
     /// Skips the steps that an operator may have given up, by forcing a replica to continue alone.
@@ -196,6 +204,7 @@ impl State {
             catalog: Arc::clone(&self.catalog),
             upgrade: self.upgrade.clone(),
             idempotency_keys: IdempotencyKeys::default(),
+            events: self.events.without_records(),
             ..*self
         }
     }
@@ -207,6 +216,7 @@ impl State {
         self.waits.save(to);
         self.watches.save(to);
         self.idempotency_keys.save(to);
+        self.events.save(to);
     }
 
     /// Completes a state [without records](State::without_records).
@@ -216,6 +226,6 @@ impl State {
         self.waits = Waits::load(from)?;
         self.watches = Watches::load(from)?;
         self.idempotency_keys = IdempotencyKeys::load(from)?;
-        Ok(())
+        self.events.load(from)
     }
 }

@@ -148,6 +148,7 @@ pub(super) fn commit(
 
     let changes = std::mem::take(&mut upgrade.migration.changes);
     for class in &changes.removed {
+        at.state.events.class_changed(class, None);
         let of_class = at.state.directory.of_class(class, Bound::Unbounded);
         for (name, id) in of_class.map(|(name, id)| (name.to_owned(), id)).collect::<Vec<_>>() {
             objects.remove(at, id, &ObjectName { class: class.clone(), name });
@@ -155,6 +156,7 @@ pub(super) fn commit(
     }
     for (old, new) in &changes.renamed {
         at.state.directory.rename(old, new);
+        at.state.events.class_changed(old, Some(new));
     }
     upgrade.deferred.retain_mut(|(.., step)| {
         if let HostedStep::Query(_, query) = step

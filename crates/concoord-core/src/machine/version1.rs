@@ -33,7 +33,7 @@ impl State {
 pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
     limit_embedded(state, classes);
     if state.has_store() {
-        drop_hosted_names(state);
+        convert(state);
     }
 }
 
@@ -54,9 +54,16 @@ pub(super) fn view_changed(state: &mut State, before: Version) -> Option<bool> {
         return None;
     }
     if state.has_store() {
-        drop_hosted_names(state);
+        convert(state);
     }
     Some(state.has_store())
+}
+
+/// Converts a state to version 2.
+fn convert(state: &mut State) {
+    drop_hosted_names(state);
+    // It may come from a backup of a cluster that had events later.
+    state.events.skip_to(state.step);
 }
 
 /// Drops the names of the hosted objects, as far as nobody watches them. The worker has them.

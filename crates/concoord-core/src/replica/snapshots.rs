@@ -58,7 +58,7 @@ use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
-use crate::machine::StepResult;
+use crate::machine::{Machine, StepResult};
 use crate::raft::Audience;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, Config, SavedChanges};
@@ -251,6 +251,11 @@ impl Snapshots {
         self.set_fallback(None, parts);
         self.discard();
         self.checkpoint(at, parts);
+    }
+
+    /// The step with that number has changed the events of hosted objects.
+    pub(crate) fn record_events(&mut self, number: u64, machine: &mut Machine) {
+        self.checkpoints.record_events(number, machine);
     }
 
     /// Adds the result of the step with that number to the snapshots after it.

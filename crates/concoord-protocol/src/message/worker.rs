@@ -390,6 +390,20 @@ pub enum StepProgress {
     Parked(u64),
     /// The call with this number has ended another call, which was parked.
     Woken(u64, CallId, Outcome),
+    /// The step with this number has published an event, or a timer or hook before it has.
+    Emitted(u64, Box<Emitted>),
+}
+
+/// An event of a hosted object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Emitted {
+    /// The object.
+    pub object: ObjectName,
+    /// The encoded value.
+    pub value: Bytes,
+    /// How many events the same call, timer or hook has published before. So the divergence check
+    /// covers their order.
+    pub place: u32,
 }
 
 impl StepProgress {
@@ -397,14 +411,17 @@ impl StepProgress {
     #[must_use]
     pub const fn number(&self) -> u64 {
         match self {
-            Self::Ended(number, _) | Self::Parked(number) | Self::Woken(number, ..) => *number,
+            Self::Ended(number, _)
+            | Self::Parked(number)
+            | Self::Woken(number, ..)
+            | Self::Emitted(number, _) => *number,
         }
     }
 
     /// Whether nothing more follows for this number.
     #[must_use]
     pub const fn is_last(&self) -> bool {
-        !matches!(self, Self::Woken(..))
+        matches!(self, Self::Ended(..) | Self::Parked(_))
     }
 }
 

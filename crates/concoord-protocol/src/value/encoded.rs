@@ -43,6 +43,17 @@ impl<'a> EncodedArguments<'a> {
     }
 }
 
+/// Returns the item of an encoded tuple or list at that index, without reading the later ones.
+#[must_use]
+pub fn encoded_item(encoded: &[u8], index: u64) -> Option<&[u8]> {
+    let mut from = Decoder::new(encoded);
+    let kind = from.datatype().ok()?;
+    collection(&mut from, kind)?;
+    from.array().ok()?.filter(|count| index < *count)?;
+    (0..index).try_for_each(|_| argument(&mut from).map(drop)).ok()?;
+    argument(&mut from).ok()
+}
+
 fn argument<'a>(from: &mut Decoder<'a>) -> Result<&'a [u8], ValueError> {
     let start = from.position();
     copy(from, &mut ValueWriter::new(SizeLimit::of(0)), 1)?;

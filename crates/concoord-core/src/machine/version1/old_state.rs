@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::format::entry::Times;
 use crate::machine::catalog::Catalog;
 use crate::machine::directory::{Directory, EncodedObjects, ObjectId};
+use crate::machine::events::Events;
 use crate::machine::idempotency::IdempotencyKeys;
 use crate::machine::pending_upgrade::{PendingUpgrade, Unfinished};
 use crate::machine::quota_state::Quotas;
@@ -188,6 +189,7 @@ impl OldState {
             revocations: self.revocations,
             idempotency_keys: self.idempotency_keys,
             quotas: Quotas::default(),
+            events: Events::default(),
             directory,
             catalog: Arc::new(catalog),
             upgrade,

@@ -15,7 +15,7 @@
 //! 2. After such an entry, the state machine hands over its changed records. The worker is asked for
 //!    its own, behind the steps that it has yet to run.
 //! 3. Results of those steps arrive later. The checkpoint lists them beside the state, and a replica
-//!    that starts from it records them first.
+//!    that starts from it records them first. Their events are added to its records.
 //! 4. The worker encodes each changed object, and replaces it by what it loads from that record.
 //! 5. The store writes both parts and the index in one transaction, in its own thread. Checkpoints
 //!    that have waited for it are merged.
@@ -49,7 +49,7 @@ use concoord_store::{Changes, Checkpoint, LARGE_VALUE_BYTES, NamedChanges, Table
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
-use crate::machine::{CapturedState, StepResult, TABLE};
+use crate::machine::{CapturedState, Machine, StepResult, TABLE};
 use crate::replica::base::{Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
 
@@ -182,6 +182,14 @@ impl Checkpoints {
     pub(super) fn record(&mut self, number: u64, result: &StepResult) {
         for open in self.open.iter_mut().filter(|open| number < open.number) {
             open.state.late.push(result.clone());
+        }
+    }
+
+    /// Adds the events of the step with that number to the first checkpoint after it. No later step
+    /// has reported any yet.
+    pub(super) fn record_events(&mut self, number: u64, machine: &mut Machine) {
+        if let Some(open) = self.open.iter_mut().find(|open| number < open.number) {
+            open.changes.merge(machine.late_events());
         }
     }
 

@@ -207,6 +207,7 @@ pub(super) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaSta
         usage: usage(summaries, facts),
         records: summaries.0.values().map(|table| table.records).sum(),
         refusing: quotas.excess().map_or(Refusing::Nothing, |excess| excess.refusing),
+        events: facts.machine.state().events.usage(),
     })
 }
 

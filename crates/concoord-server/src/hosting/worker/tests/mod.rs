@@ -97,7 +97,9 @@ impl Hosted {
             let Event::Done(done, _) = self.event().await else { panic!("calls are done") };
             let ended = done.into_iter().map(|done| match done {
                 StepProgress::Ended(number, outcome) => (number, outcome),
-                StepProgress::Parked(_) | StepProgress::Woken(..) => panic!("nothing waits here"),
+                StepProgress::Parked(_) | StepProgress::Woken(..) | StepProgress::Emitted(..) => {
+                    panic!("nothing waits here")
+                }
             });
             all.extend(ended.map(|(number, outcome)| match outcome {
                 Outcome::Returned(total) => match Value::decode(&total) {

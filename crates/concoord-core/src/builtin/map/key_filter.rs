@@ -1,0 +1,57 @@
+//! Selects the changes of a map by their keys.
+
+use concoord_protocol::events::EventFilter;
+use concoord_protocol::value::{Exception, Value, encoded_item};
+
+use crate::builtin::stored_value::{Key, StoredValue};
+
+pub(crate) enum KeyFilter {
+    /// The [`id`] of the key.
+    Key(StoredValue),
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+impl KeyFilter {
+    /// Returns `None` for all keys.
+    ///
+    /// # Errors
+    /// If the filter has no key or prefix.
+    pub(crate) fn of(filter: &EventFilter) -> Result<Option<Self>, Exception> {
+        Ok(Some(match filter {
+            EventFilter::All => return Ok(None),
+            EventFilter::Key(key) => Self::Key(id(&decode(key)?)?),
+            EventFilter::Prefix(prefix) => match decode(prefix)? {
+                Value::Str(text) => Self::Text(text),
+                Value::Bytes(bytes) => Self::Bytes(bytes),
+                other => {
+                    let words = format!("a prefix is a str or bytes, not {}", other.kind());
+                    return Err(Exception::builtin("TypeError", words));
+                }
+            },
+        }))
+    }
+
+    /// Whether an encoded change has such a key. That is its second item.
+    pub(crate) fn matches(&self, change: &[u8]) -> bool {
+        let Some(Ok(key)) = encoded_item(change, 1).map(Value::decode) else { return false };
+        // A member of an enum may equal its value.
+        let plain = if let Value::Instance(instance) = &key { instance.plain() } else { None };
+        match (self, plain.as_ref().unwrap_or(&key)) {
+            (Self::Key(wanted), _) => id(&key).is_ok_and(|id| id == *wanted),
+            (Self::Text(prefix), Value::Str(key)) => key.starts_with(prefix),
+            (Self::Bytes(prefix), Value::Bytes(key)) => key.starts_with(prefix),
+            (Self::Text(_) | Self::Bytes(_), _) => false,
+        }
+    }
+}
+
+fn decode(encoded: &[u8]) -> Result<Value, Exception> {
+    Value::decode(encoded).map_err(|error| Exception::builtin("ValueError", error.to_string()))
+}
+
+/// Returns what all equal keys have in common, however they are spelled.
+fn id(key: &Value) -> Result<StoredValue, Exception> {
+    let Key { id, original } = Key::of(key)?;
+    Ok(original.normal_id().unwrap_or(id))
+}

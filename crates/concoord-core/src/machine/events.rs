@@ -1,0 +1,170 @@
+//! Events: how the state machine numbers, keeps and trims what objects publish.
+//!
+//! # Problem
+//!
+//! A reader continues at any replica after the last position that it has seen. So all replicas must
+//! give an event the same position, and keep the same events. But built-in objects publish while an
+//! entry is applied, and a worker reports the events of the same entry at any later time.
+//!
+//! # Steps
+//!
+//! 1. There are two [logs](EventLog), for hosted objects and for the others. Each numbers its events
+//!    as they arrive, and drops the oldest beyond a limit of bytes.
+//! 2. The [`Rules`] for that are part of the state. A log follows those that were in force when a
+//!    step was applied, not when its events arrive.
+//! 3. A built-in object publishes once [`Command::Publish`] has turned that on (`publishers`).
+//! 4. Events are records. A checkpoint takes those that are new or dropped. Late events of the
+//!    worker are added to the first checkpoint after their step.
+//! 5. A state that may lack events, such as a backup, continues with greater positions. A reader
+//!    whose position lies in the gap gets an error.
+//!
+//! # Invariants
+//!
+//! - The content of a log depends only on the order of its own steps, not on the other log.
+//! - A reader gets all events after its position, or an error.
+//!
+//! [`Command::Publish`]: crate::format::entry::Command::Publish
+
+mod event_log;
+mod event_reads;
+mod publishers;
+mod publishing;
+
+use std::sync::Arc;
+
+use concoord_protocol::call::ObjectName;
+use concoord_protocol::events::{EventUsage, KEPT_BYTES_DEFAULT};
+use concoord_protocol::message::Emitted;
+use serde::{Deserialize, Serialize};
+
+use self::event_log::EventLog;
+#[allow(unused_imports, reason = "the readers follow")]
+pub(crate) use self::event_reads::{EventMarks, NoEvents};
+use self::publishers::Publishers;
+use super::records::{Kind, Loading, Saving};
+use crate::error::RestoreError;
+use crate::object::Output;
+
+/// The kinds of the records of each log: events, marks of dropped ones, and its numbering.
+const HOSTED: [Kind; 3] = [Kind::HostedEvent, Kind::HostedDropped, Kind::HostedNumbering];
+const BUILT_IN: [Kind; 3] = [Kind::Event, Kind::Dropped, Kind::Numbering];
+
+/// What decides about the positions and the number of the events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rules {
+    /// The bytes that a log may keep.
+    limit: u64,
+    /// Further positions are greater than this.
+    start: u64,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self { limit: KEPT_BYTES_DEFAULT, start: 0 }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Events {
+    pub(super) rules: Rules,
+    hosted: EventLog,
+    built_in: EventLog,
+    publishers: Publishers,
+}
+
+impl Events {
+    /// Continues with positions after this one, since the state may lack events up to it.
+    pub(super) fn skip_to(&mut self, position: u64) {
+        self.rules.start = self.rules.start.max(position);
+    }
+
+    /// Sets the limit. The hosted log follows it from the next step of the worker on.
+    pub(super) fn set_limit(&mut self, bytes: u64) {
+        self.rules.limit = bytes;
+        self.follow_rules();
+    }
+
+    /// Makes the log of the built-in objects follow the present rules.
+    pub(super) fn follow_rules(&mut self) {
+        self.built_in.follow(self.rules);
+    }
+
+    /// Takes a report of the worker on a step with these rules. Returns whether the log has changed.
+    pub(super) fn add_hosted(&mut self, rules: Rules, emitted: Option<&Emitted>) -> bool {
+        let has_changed = self.hosted.follow(rules);
+        let Some(Emitted { object, value, .. }) = emitted else { return has_changed };
+        // The value shares the memory of a whole frame.
+        self.hosted.append(object, bytes::Bytes::copy_from_slice(value), rules);
+        true
+    }
+
+    /// Returns the name of a built-in or embedded object, if it publishes. `name` looks it up.
+    pub(super) fn publisher<'a>(
+        &self,
+        name: impl FnOnce() -> Option<&'a ObjectName>,
+    ) -> Option<&'a ObjectName> {
+        if self.publishers.is_empty() {
+            return None;
+        }
+        name().filter(|name| self.publishers.since(name).is_some())
+    }
+
+    /// Adds a change of an object that publishes.
+    pub(super) fn add_change(&mut self, object: &ObjectName, change: &Output) {
+        match change.encode() {
+            Ok(value) => self.built_in.append(object, value, self.rules),
+            // Its readers must learn that they have missed it.
+            Err(_) => self.stop_publishing(object),
+        }
+    }
+
+    /// Makes a built-in or embedded object publish, unless it does.
+    pub(super) fn start_publishing(&mut self, object: ObjectName) {
+        if self.publishers.since(&object).is_none() {
+            // A position of its own tells the readers from now on from those of an earlier time.
+            self.publishers.add(Arc::new(object), self.built_in.next_position());
+        }
+    }
+
+    /// Ends that. Its readers get an error.
+    pub(super) fn stop_publishing(&mut self, object: &ObjectName) {
+        if self.publishers.remove(object) {
+            // This wakes them.
+            self.built_in.next_position();
+        }
+    }
+
+    /// Follows an upgrade that has given a class another name, or has removed it.
+    pub(super) fn class_changed(&mut self, old: &str, new: Option<&str>) {
+        self.publishers.class_changed(old, new);
+    }
+
+    pub(crate) const fn usage(&self) -> EventUsage {
+        let (hosted, built_in) = (self.hosted.bytes(), self.built_in.bytes());
+        EventUsage { limit: self.rules.limit, hosted, built_in }
+    }
+}
+
+/// Checkpoints.
+impl Events {
+    pub(super) fn without_records(&self) -> Self {
+        Self { rules: self.rules, ..Self::default() }
+    }
+
+    pub(super) fn save(&mut self, to: &mut Saving) {
+        self.save_hosted(to);
+        self.built_in.save(BUILT_IN, to);
+        self.publishers.save(to);
+    }
+
+    pub(super) fn save_hosted(&mut self, to: &mut Saving) {
+        self.hosted.save(HOSTED, to);
+    }
+
+    pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
+        self.hosted = EventLog::load(HOSTED, from)?;
+        self.built_in = EventLog::load(BUILT_IN, from)?;
+        self.publishers = Publishers::load(from)?;
+        Ok(())
+    }
+}

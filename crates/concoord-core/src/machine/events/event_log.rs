@@ -1,0 +1,172 @@
+//! The latest events of many objects, in one order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_protocol::call::ObjectName;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::Rules;
+use crate::error::RestoreError;
+use crate::machine::records::{Kind, Loading, Saving};
+use crate::machine::tracked::Tracked;
+
+/// Approximate memory of an event, besides its value and the name of its object.
+const EVENT_BYTES: usize = 256;
+
+/// The number of groups of objects for which a log knows the last event that it has dropped. A mark
+/// for each object would have no limit.
+const GROUPS: u64 = 4096;
+
+/// Maximum gaps that a log tells apart. Beyond it, the positions between the oldest two count as lost.
+const GAPS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EventLog {
+    /// By position. An object has the name that its class had at that time.
+    events: Tracked<u64, (Arc<ObjectName>, Bytes)>,
+    /// The last position that was dropped, by the [`group`] of its object.
+    dropped: Tracked<u16, u64>,
+    /// A single record, once there is a position.
+    numbering: Tracked<(), Numbering>,
+    /// The positions of each object, in order.
+    of_object: BTreeMap<Arc<ObjectName>, VecDeque<u64>>,
+    bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Numbering {
+    last: u64,
+    /// The positions between the two of each pair may have been those of lost events.
+    gaps: Vec<(u64, u64)>,
+}
+
+/// Writing.
+impl EventLog {
+    /// Follows rules that may have changed. Returns whether that has changed the log.
+    pub(super) fn follow(&mut self, Rules { limit, start }: Rules) -> bool {
+        let skips = start > self.last();
+        if skips {
+            let Numbering { last, gaps } =
+                self.numbering.get_or_insert_with((), Numbering::default);
+            gaps.push((std::mem::replace(last, start), start));
+            if gaps.len() > GAPS_MAX {
+                let (first, _) = gaps.remove(0);
+                gaps.iter_mut().take(1).for_each(|gap| gap.0 = first);
+            }
+        }
+        self.trim(limit) || skips
+    }
+
+    /// Assigns a position.
+    pub(super) fn next_position(&mut self) -> u64 {
+        let numbering = self.numbering.get_or_insert_with((), Numbering::default);
+        numbering.last += 1;
+        numbering.last
+    }
+
+    pub(super) fn append(&mut self, object: &ObjectName, value: Bytes, rules: Rules) {
+        let position = self.next_position();
+        self.insert(position, object, value);
+        self.trim(rules.limit);
+    }
+
+    fn insert(&mut self, position: u64, object: &ObjectName, value: Bytes) {
+        let known = self.of_object.get_key_value(object).map(|(name, _)| Arc::clone(name));
+        let object = known.unwrap_or_else(|| Arc::new(object.clone()));
+        self.bytes += size(&object, &value);
+        self.of_object.entry(Arc::clone(&object)).or_default().push_back(position);
+        self.events.insert(position, (object, value));
+    }
+
+    /// Drops the oldest events beyond the limit, but not the last one. Returns whether there were any.
+    fn trim(&mut self, limit: u64) -> bool {
+        let before = self.bytes;
+        while self.bytes > limit && self.events.len() > 1 {
+            let position = *self.events.keys().next().expect("there are events");
+            let (object, value) = self.events.remove(&position).expect("it was just found");
+            self.bytes -= size(&object, &value);
+            self.dropped.insert(group(&object), position);
+            let positions = self.of_object.get_mut(&object).expect("each event is listed");
+            positions.pop_front();
+            if positions.is_empty() {
+                self.of_object.remove(&object);
+            } else if positions.capacity() > 4 * positions.len() {
+                positions.shrink_to(2 * positions.len());
+            }
+        }
+        self.bytes < before
+    }
+}
+
+/// Reading.
+impl EventLog {
+    /// Returns the last position that was assigned.
+    pub(super) fn last(&self) -> u64 {
+        self.numbering.get(&()).map_or(0, |numbering| numbering.last)
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether the log has all events of an object after that position.
+    pub(super) fn has_all(&self, object: &ObjectName, after: u64) -> bool {
+        let mut gaps = self.numbering.values().flat_map(|numbering| &numbering.gaps);
+        self.dropped.get(&group(object)).is_none_or(|dropped| *dropped <= after)
+            && !gaps.any(|(from, to)| *from < after && after < *to)
+    }
+
+    /// Returns the events of an object after a position.
+    pub(super) fn of(
+        &self,
+        object: &ObjectName,
+        after: u64,
+    ) -> impl Iterator<Item = (u64, &Bytes)> {
+        let positions = self.of_object.get(object).into_iter();
+        let positions =
+            positions.flat_map(move |it| it.range(it.partition_point(|at| *at <= after)..));
+        positions.filter_map(|position| Some((*position, &self.events.get(position)?.1)))
+    }
+
+    /// Returns the object of each position after that one; `None` unless each has an event here.
+    pub(super) fn objects_after(&self, after: u64) -> Option<impl Iterator<Item = &ObjectName>> {
+        let count = self.last().checked_sub(after)?;
+        let events = self.events.range(after + 1..);
+        (events.clone().count() as u64 == count).then(|| events.map(|(_, (object, _))| &**object))
+    }
+}
+
+/// Checkpoints.
+impl EventLog {
+    pub(super) fn save(&mut self, [events, dropped, numbering]: [Kind; 3], to: &mut Saving) {
+        to.map(events, &mut self.events);
+        to.map(dropped, &mut self.dropped);
+        to.map(numbering, &mut self.numbering);
+    }
+
+    pub(super) fn load(
+        [events, dropped, numbering]: [Kind; 3],
+        from: Loading<'_>,
+    ) -> Result<Self, RestoreError> {
+        let (dropped, numbering) = (from.map(dropped)?, from.map(numbering)?);
+        let mut log = Self { dropped, numbering, ..Self::default() };
+        // Events of one object share its name again.
+        for (position, (object, value)) in from.map::<u64, (ObjectName, Bytes)>(events)?.iter() {
+            log.insert(*position, object, value.clone());
+        }
+        // The store has them.
+        log.events.take_changes(|_, _| {});
+        Ok(log)
+    }
+}
+
+fn size(object: &ObjectName, value: &Bytes) -> u64 {
+    (EVENT_BYTES + object.class.len() + object.name.len() + value.len()) as u64
+}
+
+fn group(object: &ObjectName) -> u16 {
+    (xxh3_64_with_seed(object.name.as_bytes(), xxh3_64(object.class.as_bytes())) % GROUPS) as u16
+}

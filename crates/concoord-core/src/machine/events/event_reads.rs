@@ -1,0 +1,143 @@
+//! What the readers of events ask the state machine. None of it changes the state.
+#![allow(dead_code, reason = "the readers follow")]
+
+use concoord_protocol::call::{ObjectName, Refusal};
+use concoord_protocol::events::{Event, EventFilter, EventPage};
+use concoord_protocol::value::Exception;
+
+use super::event_log::EventLog;
+use crate::builtin::map::{self, KeyFilter};
+use crate::machine::Machine;
+
+/// Maximum events that one read looks at.
+const SCANNED_MAX: usize = 4096;
+
+/// Why a read has no result.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum NoEvents {
+    /// Events after the position may be missing.
+    Lost,
+    /// This replica has not come to the position. If no replica has, it belongs to a lost state.
+    Ahead,
+    /// The object does not publish its changes now.
+    NotPublishing,
+    /// This replica does not know the class. It may lag behind an upgrade.
+    UnknownClass(Refusal),
+    /// The class has no such events.
+    Invalid(Exception),
+}
+
+/// The last positions of both logs. They change with each event, and when an object starts or stops
+/// publishing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EventMarks([u64; 2]);
+
+/// Where the events of an object are.
+struct Source<'a> {
+    log: &'a EventLog,
+    /// It has published all changes after this position.
+    since: u64,
+    keys: Option<KeyFilter>,
+}
+
+impl Machine {
+    /// Returns the position after which the next events of an object come.
+    pub(crate) fn event_cursor(
+        &self,
+        object: &ObjectName,
+        filter: &EventFilter,
+    ) -> Result<u64, NoEvents> {
+        Ok(self.source(object, filter)?.log.last())
+    }
+
+    /// Returns the next events of an object after a position. Only a single one may exceed
+    /// `bytes_max`. More may follow at once, unless the page ends at [`Machine::event_cursor`].
+    pub(crate) fn read_events(
+        &self,
+        object: &ObjectName,
+        filter: &EventFilter,
+        after: u64,
+        bytes_max: usize,
+    ) -> Result<EventPage, NoEvents> {
+        let Source { log, since, keys } = match self.source(object, filter) {
+            // This replica may not have applied the entry that has turned it on.
+            Err(NoEvents::NotPublishing) if after > self.state.events.built_in.last() => {
+                return Err(NoEvents::Ahead);
+            }
+            source => source?,
+        };
+        if after > log.last() {
+            return Err(NoEvents::Ahead);
+        }
+        // The log has an event under the name that its class had at that time.
+        let names = self.state.catalog.names(&object.class);
+        let names =
+            names.map(|class| ObjectName { class: class.into(), name: object.name.clone() });
+        let names: Vec<_> = names.collect();
+        if after < since || !names.iter().all(|name| log.has_all(name, after)) {
+            return Err(NoEvents::Lost);
+        }
+        let mut of_names: Vec<_> =
+            names.iter().map(|name| log.of(name, after).peekable()).collect();
+        let (mut page, mut bytes) = (EventPage { events: Vec::new(), cursor: after }, 0);
+        for _ in 0..SCANNED_MAX {
+            let next = of_names.iter_mut().filter_map(|it| Some((it.peek()?.0, it)));
+            let Some((position, value)) = next.min_by_key(|it| it.0).and_then(|it| it.1.next())
+            else {
+                page.cursor = log.last();
+                break;
+            };
+            if keys.as_ref().is_none_or(|keys| keys.matches(value)) {
+                bytes += value.len();
+                if bytes > bytes_max && !page.events.is_empty() {
+                    break;
+                }
+                page.events.push(Event { position, value: value.clone() });
+            }
+            page.cursor = position;
+        }
+        Ok(page)
+    }
+
+    pub(crate) fn event_marks(&self) -> EventMarks {
+        EventMarks([self.state.events.hosted.last(), self.state.events.built_in.last()])
+    }
+
+    /// Returns the present class and the name of the object of each event after these marks; `None`
+    /// if any object may be concerned.
+    pub(crate) fn objects_with_events(
+        &self,
+        EventMarks([hosted, built_in]): EventMarks,
+    ) -> Option<impl Iterator<Item = (&str, &str)>> {
+        let events = &self.state.events;
+        let objects = events.hosted.objects_after(hosted)?;
+        let objects = objects.chain(events.built_in.objects_after(built_in)?);
+        Some(objects.map(|object| (self.state.catalog.resolve(&object.class), &*object.name)))
+    }
+
+    fn source(&self, object: &ObjectName, filter: &EventFilter) -> Result<Source<'_>, NoEvents> {
+        let invalid = |name, words: String| NoEvents::Invalid(Exception::builtin(name, words));
+        if !self.state.has_store() {
+            let words = "events need ConCoord 2.1 or later on all replicas";
+            return Err(invalid("RuntimeError", words.into()));
+        }
+        let class = self.class(&object.class).ok_or_else(|| {
+            NoEvents::UnknownClass(self.state.catalog.refuse_unknown(&object.class, self.classes()))
+        })?;
+        let short = class.interface.class_name();
+        if *filter != EventFilter::All && class.name() != map::CLASS {
+            return Err(invalid("TypeError", format!("only a Map has keys, and no {short}")));
+        }
+        let keys = KeyFilter::of(filter).map_err(NoEvents::Invalid)?;
+        let events = &self.state.events;
+        if class.is_hosted() {
+            return Ok(Source { log: &events.hosted, since: 0, keys });
+        }
+        let name = ObjectName { class: class.name().into(), name: object.name.clone() };
+        match events.publishers.since(&name) {
+            Some(since) => Ok(Source { log: &events.built_in, since, keys }),
+            None if self.objects.sends_changes(class) => Err(NoEvents::NotPublishing),
+            None => Err(invalid("TypeError", format!("{short} publishes no events"))),
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! How the steps of objects reach the logs of events.
+
+use concoord_protocol::call::{ObjectName, Outcome, Refusal};
+use concoord_protocol::message::StepProgress;
+use concoord_store::Changes;
+
+use crate::machine::Machine;
+use crate::machine::directory::ObjectId;
+use crate::machine::records::Saving;
+use crate::machine::state::State;
+use crate::object::ObjectEffect;
+
+impl State {
+    /// Whether an object of this process publishes its changes.
+    pub(in crate::machine) fn is_publishing(&self, object: ObjectId) -> bool {
+        self.events.publisher(|| self.directory.name(object)).is_some()
+    }
+
+    /// Publishes the changes among the effects of a step that has succeeded.
+    pub(in crate::machine) fn publish(&mut self, object: ObjectId, effects: &[ObjectEffect]) {
+        let Some(name) = self.events.publisher(|| self.directory.name(object)) else { return };
+        for effect in effects {
+            if let ObjectEffect::Notify(change) = effect {
+                self.events.add_change(name, change);
+            }
+        }
+    }
+}
+
+impl Machine {
+    /// Makes an object publish its changes, if it is one of this process that has any.
+    pub(in crate::machine) fn start_publishing(&mut self, ObjectName { class, name }: ObjectName) {
+        let class = self.class(&class).filter(|_| self.state.has_store());
+        if let Some(class) = class.filter(|it| !it.is_hosted() && self.objects.sends_changes(*it)) {
+            let class = class.name().to_owned();
+            self.state.events.start_publishing(ObjectName { class, name });
+        }
+    }
+
+    /// Passes the progress of the worker to the log of hosted events, before [`Machine::done`]. Returns
+    /// whether the log has changed. A checkpoint after the step then needs [`Machine::late_events`].
+    pub(crate) fn take_events(&mut self, progress: &StepProgress) -> bool {
+        // A skipped step may end before earlier ones.
+        if let StepProgress::Ended(_, Outcome::Refused(Refusal::ObjectCrashed)) = progress {
+            return false;
+        }
+        let emitted = if let StepProgress::Emitted(_, it) = progress { Some(&**it) } else { None };
+        let rules = self.steps.event_rules(progress.number());
+        rules.is_some_and(|rules| self.state.events.add_hosted(rules, emitted))
+    }
+
+    /// Returns how the log of hosted events has changed since it was last saved.
+    pub(crate) fn late_events(&mut self) -> Changes {
+        // These records have no version.
+        let mut saving = Saving { index: 0, changes: Changes::default() };
+        self.state.events.save_hosted(&mut saving);
+        saving.changes
+    }
+}

@@ -1,0 +1,71 @@
+//! Events: values that objects publish, and that clients read without log entries.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::value::{Arguments, Exception, Value};
+
+/// The bytes of events that a new cluster keeps of its hosted objects, and also of the others.
+pub const KEPT_BYTES_DEFAULT: u64 = 32 << 20;
+
+/// The least such limit that an operator may set.
+pub const KEPT_BYTES_MIN: u64 = 64 << 10;
+
+/// The keyword argument of [`Operation::SetQuotas`](crate::operation::Operation::SetQuotas) that sets
+/// this limit.
+pub const LIMIT_KEYWORD: &str = "events";
+
+/// A value that an object has published.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// It is equal on all replicas, below 2^53, and greater than that of the object's earlier events.
+    pub position: u64,
+    /// The encoded value.
+    pub value: Bytes,
+}
+
+/// Which events of an object a reader wants. Only a `Map` has keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum EventFilter {
+    /// All of them.
+    #[default]
+    All,
+    /// Those of the key with this encoding.
+    Key(Bytes),
+    /// Those of the keys that begin with this encoded `str` or `bytes`.
+    Prefix(Bytes),
+}
+
+/// The next events of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventPage {
+    /// The events, in order.
+    pub events: Vec<Event>,
+    /// No further event has a position up to this one. The reader continues after it.
+    pub cursor: u64,
+}
+
+/// How many bytes of events a replica keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventUsage {
+    /// The limit for each of the two others.
+    pub limit: u64,
+    /// Those of hosted objects.
+    pub hosted: u64,
+    /// Those of built-in and embedded objects.
+    pub built_in: u64,
+}
+
+/// Returns the limit in the arguments of an operator, if they have one.
+///
+/// # Errors
+/// `ValueError` if it is no size of at least [`KEPT_BYTES_MIN`].
+pub fn chosen_limit(arguments: &Arguments) -> Result<Option<u64>, Exception> {
+    match arguments.keyword.iter().find(|(name, _)| name == LIMIT_KEYWORD) {
+        None => Ok(None),
+        Some((_, Value::Int(bytes @ 1..))) if bytes.unsigned_abs() >= KEPT_BYTES_MIN => {
+            Ok(Some(bytes.unsigned_abs()))
+        }
+        Some(_) => Err(Exception::builtin("ValueError", "the limit of events is at least 64 KiB")),
+    }
+}
