@@ -44,7 +44,7 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         Ok(code)
     };
     let mut failure = match load(&plan.hosted) {
-        Ok(code) => return Ok(code),
+        Ok(code) => return without_removed(code, plan),
         Err(failure) => failure,
     };
     let lacking = plan.hosted.iter().find_map(|it| Some((it, missing(it, &failure.message)?)));
@@ -73,6 +73,14 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
     Err(failure)
 }
 
+/// Refuses code that still has a removed class. Another class has then brought it along.
+fn without_removed(code: Code, plan: &Plan) -> Result<Code, Failure> {
+    let Some(class) = plan.changes.removed.iter().find(|it| code.has(it)) else { return Ok(code) };
+    let text =
+        format!("{class} can't be removed, since another class has it in __concoord_needs__");
+    Err(Failure::new(Exit::Refused, text))
+}
+
 /// Loads the classes as a replica would. So most mistakes are found before any call has to wait.
 pub(crate) fn local_code(spec: &WorkerSpec) -> Result<(Code, Vec<String>), Failure> {
     runtime()?
@@ -92,6 +100,8 @@ fn missing(class: &str, error: &str) -> Option<Missing> {
 /// Puts ready-made classes into the stored code, which keeps its Python. They import no file of the
 /// user. Each replica loads the result, and refuses it unless it gets the same fingerprint.
 fn with_ready_made(stored: &Code, ready_made: &Code, classes: &[String]) -> Result<Code, Failure> {
+    let needed = ready_made.classes().into_iter().filter(|it| !classes.contains(it));
+    let classes = Vec::from_iter(classes.iter().cloned().chain(needed));
     let both = || ready_made.interfaces.iter().chain(&stored.interfaces);
     let interfaces = classes.iter().filter_map(|class| both().find(|it| it.class == *class));
     let class_parts = Vec::from_iter(classes.iter().skip(1).map(|it| format!("{CLASS_PART}{it}")));

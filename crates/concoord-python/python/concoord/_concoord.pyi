@@ -302,10 +302,10 @@ def run(arguments: list[str], python: str, /) -> int:
     """Run the command line. Return its exit code."""
 
 def encode(value: Any, /) -> bytes:
-    """Encode a value as CBOR, as in messages."""
+    """Return the bytes of a value as messages contain them. An object can store these unread."""
 
 def plain_json(value: Any, /) -> str:
     """Return a value as plain JSON, as the gateway writes it."""
 
 def decode(encoded: bytes, /) -> Any:
-    """Decode what `encode` returned."""
+    """Decode what `encode` has returned. As for arguments, this imports nothing."""

@@ -10,9 +10,12 @@ import inspect
 import sys
 from inspect import Parameter as Kind
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import SPECIAL_METHODS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 INIT = "__concoordinit__"
 CREATE = "__concoordcreate__"
@@ -21,6 +24,10 @@ REMOVE = "__concoordremove__"
 """The method that removes an object."""
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"
+INTERNAL = "__concoord_internal__"
+
+NEEDS = "__concoord_needs__"
+"""The attribute of a class that lists other classes, which are hosted together with it."""
 
 COMMAND = "_concoord_command"
 """The name of the parameter through which a method learns its caller. Clients do not see it."""
@@ -87,8 +94,8 @@ def interface_of(cls: type) -> Interface:
     return Interface(f"{module_name(cls)}.{cls.__qualname__}", _doc(cls), methods)
 
 
-def callables_of(cls: type) -> dict[str, Any]:
-    """Return what clients may call, by name, as it is stored in the class.
+def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
+    """Return what clients may call, or else the internal methods, as the class stores them.
 
     These are plain and static functions only. Properties, class methods and other callables are
     excluded, because their effects may not be part of the object's state.
@@ -99,11 +106,24 @@ def callables_of(cls: type) -> dict[str, Any]:
             if (name.startswith("_") and name not in SPECIAL_METHODS) or name == INIT:
                 continue
             function = attribute.__func__ if isinstance(attribute, staticmethod) else attribute
-            if inspect.isfunction(function):
+            if inspect.isfunction(function) and hasattr(function, INTERNAL) == internal:
                 found[name] = attribute
             else:
                 found.pop(name, None)
     return found
+
+
+def needed_by(classes: Iterable[type]) -> list[type]:
+    """Return the further classes that these need, directly or not, in a fixed order."""
+    found = list(classes)
+    given = len(found)
+    for cls in found:
+        needs = getattr(cls, NEEDS, ())
+        if not isinstance(needs, tuple | list) or not all(isinstance(it, type) for it in needs):
+            message = f"{cls.__name__}.{NEEDS} must be a tuple of classes"
+            raise TypeError(message)
+        found += [it for it in dict.fromkeys(needs) if it not in found]
+    return found[given:]
 
 
 def wants_command(function: Any) -> bool:

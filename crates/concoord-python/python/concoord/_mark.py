@@ -1,10 +1,10 @@
-"""The decorator for methods of replicated classes."""
+"""The decorators for methods of replicated classes."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from concoord._interface import READ_ONLY
+from concoord._interface import INTERNAL, READ_ONLY
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,4 +19,13 @@ def readonly(method: F) -> F:
     `concoord.testing` detect this: the call raises `NonDeterministicError`.
     """
     setattr(method, READ_ONLY, True)
+    return method
+
+
+def internal(method: F) -> F:
+    """Mark a method that only other hosted objects may call, through `concoord.get`.
+
+    For clients it does not exist, whatever rights their tokens have.
+    """
+    setattr(method, INTERNAL, True)
     return method

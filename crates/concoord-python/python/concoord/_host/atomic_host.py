@@ -283,11 +283,16 @@ class AtomicHost(FencingHost):
             message = f"the name of an object may have at most {NAME_BYTES_MAX} bytes"
             raise ValueError(message)
 
+    def hosted_class(self, name: str) -> type | None:
+        """Return the class with that dotted name, if it is hosted."""
+        return self._classes[name].cls if name in self._classes else None
+
     def call_inner(self, reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a method of another object, or of the same one, as part of the running method."""
         cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
         self.check_get(cls, name)
         key = self._names[cls], name
+        method = self._classes[key[0]].internal_names.get(method, method)
         self._check_call(key, method)
         caller, waits = self._changing(), _waits.current()
         step, caller_name = waits.step, waits.name

@@ -14,7 +14,15 @@ from concoord._host.fingerprint import fingerprint, imported_since, references
 from concoord._host.importer import Importer
 from concoord._host.load import LoadError, add_current_folder, load_class
 from concoord._host.state import ObjectSerializer, describe
-from concoord._interface import COMMAND, callables_of, interface_of, wants_command
+from concoord._interface import (
+    COMMAND,
+    READ_ONLY,
+    callables_of,
+    interface_of,
+    module_name,
+    needed_by,
+    wants_command,
+)
 from concoord._records import find_only_in
 from concoord.exception import NonDeterministicError
 
@@ -39,6 +47,17 @@ classes need this, since clusters of either version store their source.
 """
 
 
+class InternalName(str):
+    """The name of an internal method. It equals only itself, so no name from a client finds it."""
+
+    __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        """Compare by identity."""
+        return self is other
+
+
 class HostedClass:
     """A class whose objects the worker hosts."""
 
@@ -47,11 +66,17 @@ class HostedClass:
         model_state.install()
         self.cls = cls
         self.interface = interface_of(self.cls)._replace(name=name)
+        internal = callables_of(cls, internal=True)
+        self.internal_names = {name: InternalName(name) for name in internal}
         self.callables = callables_of(self.cls)
+        self.callables.update(zip(self.internal_names.values(), internal.values(), strict=True))
         self.with_command = {
             method for method, attribute in self.callables.items() if wants_command(attribute)
         }
         self.read_only = {method.name for method in self.interface.methods if method.read_only}
+        self.read_only.update(
+            own for name, own in self.internal_names.items() if hasattr(internal[name], READ_ONLY)
+        )
         self.lazy = signatures.lazy_methods(cls)
         self.changing_nothing = {*self.read_only, *self.lazy}
         self.checked = {GUARDS_HOOK, *self.read_only} if CHECK_READONLY in os.environ else set()
@@ -113,7 +138,7 @@ class Classes(dict[str, HostedClass]):
     def load(
         self, names: list[str], sources: dict[str, bytes] | None
     ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
-        """Import the classes from `sources` or from this host.
+        """Import the classes from `sources` or from this host, and add those that they need.
 
         Return an object of the first one. Also return their interfaces, the fingerprint of the
         code, and its source files.
@@ -126,11 +151,15 @@ class Classes(dict[str, HostedClass]):
         determinism.end()
         with determinism.loading(Code.NEW if sources is None else Code.STORED):
             objects = [self._add(it, load_class(it, is_local=sources is None)) for it in names]
+            for cls in needed_by(hosted.cls for hosted in self.values()):
+                # Later workers get this name, so it must be one that they can import.
+                name = f"{module_name(cls)}.{cls.__qualname__}"
+                self._add(name, load_class(name, is_local=False))
         classes = list(self.values())
         modules = imported_since(before)
         found = {name for module in modules.values() for name in references(module)}
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
-        find_only_in(found.union(modules, (name.rpartition(".")[0] for name in names)))
+        find_only_in(found.union(modules, (name.rpartition(".")[0] for name in self)))
         importer.finish()
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])

@@ -16,7 +16,7 @@ from concoord._host.classes import Classes, HostedClass
 from concoord._host.copies import copy, detached
 from concoord._host.transactions import TransactionHost
 from concoord._in_process import InProcess
-from concoord._interface import CREATE, REMOVE, module_name
+from concoord._interface import CREATE, REMOVE, module_name, needed_by
 from concoord._models.effort import call_budget
 from concoord._records import check_argument
 from concoord.exception import (
@@ -58,7 +58,8 @@ class LocalObjects:
     """The client that makes the next calls. Set it to act as another one."""
 
     def __init__(self, *classes: type) -> None:
-        """Host these classes."""
+        """Host these classes, and those that they need."""
+        classes = (*classes, *needed_by(classes))
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
         self._step = self._clock_ms = 0
         self._running: Any = None

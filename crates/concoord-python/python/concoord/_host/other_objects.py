@@ -30,6 +30,8 @@ class Objects(Protocol):
 
     def check_get(self, cls: type, name: str) -> None: ...
 
+    def hosted_class(self, name: str) -> type | None: ...
+
     def call_inner(
         self, reference: Reference, method: str, /, *args: Any, **kwargs: Any
     ) -> Any: ...
@@ -108,6 +110,15 @@ def get(cls: type[T], name: str = "") -> T:
     """
     _current("concoord.get").check_get(cls, name)
     return cast("T", Reference(cls, name))
+
+
+def hosted_class(name: str, function: str) -> type[Any]:
+    """Return a ready-made class in the version that the cluster has stored, for that function."""
+    cls = _current(function).hosted_class(name)
+    if cls is None:
+        message = f"{function} needs the class {name}: add it with `concoord upgrade {name}`"
+        raise RuntimeError(message)
+    return cls
 
 
 def object_name() -> str:
