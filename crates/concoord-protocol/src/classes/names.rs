@@ -11,8 +11,11 @@ use crate::interface::Interface;
 use crate::value::Value;
 
 /// The hosted classes that come with the Python package. A cluster has them only on request.
-pub const READY_MADE: [&str; 2] =
-    ["concoord.object.schedule.Schedule", "concoord.object.ratelimiter.RateLimiter"];
+pub const READY_MADE: [&str; 3] = [
+    "concoord.object.schedule.Schedule",
+    "concoord.object.ratelimiter.RateLimiter",
+    "concoord.object.jobs.Jobs",
+];
 
 /// The result of [`Operation::GetInterfaces`](crate::operation::Operation::GetInterfaces).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

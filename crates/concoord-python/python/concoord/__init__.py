@@ -29,7 +29,7 @@ from concoord._client.proxy import (
 )
 from concoord._client.session import Session
 from concoord._client.transaction import Transaction
-from concoord._concoord import __version__, before_fork, close_all
+from concoord._concoord import __version__, before_fork, close_all, decode, encode
 from concoord._host.callers import Caller
 from concoord._host.other_objects import (
     atomic,
@@ -41,7 +41,8 @@ from concoord._host.other_objects import (
     remove_self,
 )
 from concoord._host.waits import call_later, cancel_later, log_time, wake
-from concoord._mark import readonly
+from concoord._jobs.start import start_job
+from concoord._mark import internal, readonly
 
 __all__ = [
     "AsyncProxy",
@@ -62,16 +63,20 @@ __all__ = [
     "cancel_later",
     "close",
     "connect",
+    "decode",
+    "encode",
     "exists",
     "fencing_token",
     "get",
     "holders",
+    "internal",
     "log_time",
     "object_name",
     "proxy_for",
     "readonly",
     "remove",
     "remove_self",
+    "start_job",
     "text",
     "wake",
 ]

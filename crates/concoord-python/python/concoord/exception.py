@@ -23,9 +23,14 @@ __all__ = [
     "ClosedError",
     "ConcoordError",
     "ConflictError",
+    "FatalJobError",
     "FenceError",
+    "JobCancelledError",
+    "JobFailedError",
+    "JobInterrupted",
     "LimitError",
     "LockLost",
+    "NoSuchJobError",
     "NoSuchMethodError",
     "NonDeterministicError",
     "ObjectCrashedError",
@@ -148,6 +153,26 @@ class RateLimitedError(ConcoordError):
         """Create the exception with a message and the time to wait."""
         super().__init__(message)
         self.retry_after = retry_after
+
+
+class NoSuchJobError(ConcoordError, LookupError):
+    """The queue has no job with that id. A finished job may have been deleted."""
+
+
+class JobFailedError(ConcoordError):
+    """The job is dead, so it has no result. The message contains its last error."""
+
+
+class JobCancelledError(ConcoordError):
+    """The job was cancelled, so it has no result."""
+
+
+class FatalJobError(ConcoordError):
+    """Another attempt would not help. If a task raises this, its job is dead at once."""
+
+
+class JobInterrupted(BaseException):
+    """Ends a task whose job sleeps or waits, or is no longer held by this worker. Let it pass."""
 
 
 class CallCancelledError(RefusedError):

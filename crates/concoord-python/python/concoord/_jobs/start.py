@@ -1,0 +1,35 @@
+"""Starts a job from a hosted method."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from concoord._concoord import encode
+from concoord._host.other_objects import get, hosted_class
+
+JOBS = "concoord.object.jobs.Jobs"
+
+
+def start_job(
+    queue: str,
+    task: str,
+    /,
+    *args: Any,
+    id: str | None = None,  # noqa: A002 - the name that users expect
+    delay: float = 0,
+    priority: int = 0,
+    key: str | None = None,
+    per_key: int = 1,
+    **kwargs: Any,
+) -> str:
+    """Start a job as part of the running atomic method, and return its id.
+
+    If the method raises, the job was never started. `per_key` is how many jobs of this task with
+    this `key` may run at once. The other options are those of `Task.start`.
+    """
+    jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
+    encoded = encode((args, kwargs))
+    started: str = jobs.start(
+        task, id=id, delay=delay, priority=priority, key=key, per_key=per_key, encoded=encoded
+    )
+    return started

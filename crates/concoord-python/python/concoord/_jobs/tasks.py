@@ -1,0 +1,173 @@
+"""What the proxies of a job queue share: their tasks, and how they start and follow jobs."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import time
+import uuid
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar
+
+from concoord._concoord import decode, encode
+from concoord.exception import JobCancelledError, JobFailedError
+from concoord.object.jobs import COUNT_MAX, WAIT_SECONDS_MAX, check_concurrency
+from concoord.object.storedjob import CANCELLED, DEAD, check_name, check_number, check_policy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from typing_extensions import TypeVarTuple, Unpack
+
+    from concoord._concoord import Client
+
+    Ts = TypeVarTuple("Ts")
+    R_co = TypeVar("R_co", covariant=True)
+
+    class Positional(Protocol[Unpack[Ts], R_co]):
+        """A task that can be started with these positional arguments."""
+
+        def _signature(self, *args: Unpack[Ts]) -> R_co: ...
+
+
+State = Literal["ready", "running", "sleeping", "waiting", "done", "dead", "cancelled"]
+
+POLL_SECONDS = 0.2
+"""How often a handle asks for its result while too many others wait."""
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of `Jobs.task`. `Policy` has their defaults."""
+
+    name: str
+    max_attempts: int
+    backoff: float
+    max_backoff: float
+    time_limit: float | None
+    concurrency: int | None
+    per_key: int
+
+
+class StartOptions(TypedDict, total=False):
+    """The options of `Task.start`."""
+
+    id: str | None
+    delay: float
+    priority: int
+    key: str | None
+
+
+@dataclasses.dataclass(frozen=True)
+class Policy:
+    """The options of a task that its workers send."""
+
+    max_attempts: int = 3
+    backoff: float = 1
+    max_backoff: float = 3600
+    time_limit: float | None = None
+    concurrency: int | None = None
+
+
+class BaseTask:
+    """A function that workers run as a job."""
+
+    def __init__(
+        self,
+        jobs: Registry,
+        function: Callable[..., Any],
+        name: str | None = None,
+        per_key: int = 1,
+        **policy: Any,
+    ) -> None:
+        """Check the options. Programs get tasks from `Jobs.task`."""
+        self.function = function
+        self.name: str = function.__name__ if name is None else name
+        self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
+        self.per_key, self.policy = per_key, Policy(**policy)
+        self._jobs: Any = jobs
+        self._parameters = inspect.signature(function)
+        check_name("the name of a task", self.name)
+        check_number("per_key", per_key, 1, COUNT_MAX)
+        check_policy(vars(self.policy))
+        check_concurrency(self.policy.concurrency)
+        try:
+            self._parameters.bind_partial(None)
+        except TypeError:
+            message = f"the task {self.name} needs a first parameter, which gets the job"
+            raise TypeError(message) from None
+
+    def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Check the arguments here, where the mistake is made, and start the job."""
+        options = {it: kwargs.pop(it) for it in StartOptions.__annotations__ if it in kwargs}
+        given = self._parameters.bind_partial(None, *args, **kwargs).arguments
+        for name in options:
+            if name in self._parameters.parameters and name not in given:
+                message = f"{name}= is an option of start: pass the {name} of the task by position"
+                raise TypeError(message)
+        self._parameters.bind(None, *args, **kwargs)
+        return self._jobs.start(self.name, args, kwargs, per_key=self.per_key, **options)
+
+    def __repr__(self) -> str:
+        """Return the names of the task and its queue."""
+        return f"<Task {self.name!r} of the queue {self.queue!r}>"
+
+
+class Registry:
+    """The tasks of a proxy."""
+
+    _client: Client
+
+    @functools.cached_property
+    def tasks(self) -> dict[str, BaseTask]:
+        """The tasks that a worker of this proxy runs, by their names."""
+        return {}
+
+    def _register(self, cls: type[BaseTask], function: Any, options: TaskOptions) -> Any:
+        if function is None:
+            return lambda decorated: self._register(cls, decorated, options)
+        task = cls(self, function, **options)
+        if self.tasks.setdefault(task.name, task) is not task:
+            message = f"there is a task {task.name!r} already: give this one another name="
+            raise ValueError(message)
+        return task
+
+
+def start_arguments(
+    args: Any, kwargs: dict[str, Any] | None, options: StartOptions
+) -> dict[str, Any]:
+    """Return the keyword arguments of the call `start`. The id is known before its reply."""
+    if not isinstance(args, list | tuple):
+        message = f"args must be a list or a tuple, not {type(args).__name__}"
+        raise TypeError(message)
+    given = options.get("id")
+    encoded = encode((args, kwargs or {}))
+    return {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
+
+
+def result_of(job: str, state: str, result: bytes, error: str | None) -> Any:
+    """Return the result of a finished job, or raise the reason why it has none."""
+    if state == DEAD:
+        message = f"the job {job!r} is dead: {error}"
+        raise JobFailedError(message)
+    if state == CANCELLED:
+        message = f"the job {job!r} was cancelled"
+        raise JobCancelledError(message)
+    return decode(result)
+
+
+class Deadline:
+    """How long a handle waits for a result."""
+
+    def __init__(self, job: str, timeout: float | None) -> None:
+        """Begin to wait."""
+        self._job, self._timeout, self._start = job, timeout, time.monotonic()
+
+    def remaining(self, state: str) -> float:
+        """Return the seconds for the next wait. Raise `TimeoutError` if there are none."""
+        if self._timeout is None:
+            return WAIT_SECONDS_MAX
+        seconds = self._start + self._timeout - time.monotonic()
+        if seconds <= 0:
+            message = f"the job {self._job!r} is still {state} after {self._timeout} s"
+            raise TimeoutError(message)
+        return min(seconds, WAIT_SECONDS_MAX)

@@ -1,0 +1,212 @@
+"""The proxy of a queue of jobs, for threads."""
+
+# ruff: noqa: A002 - jobs have an `id`
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+
+from concoord._client.proxy import Proxy
+from concoord._concoord import Client, encode
+from concoord._jobs import tasks
+from concoord._jobs.attempt import AsyncJob, Job
+from concoord._jobs.start import JOBS
+from concoord._jobs.worker import CONCURRENCY, in_thread, run_until_signal
+from concoord.object.storedjob import FINISHED
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Sequence
+    from contextlib import AbstractContextManager
+
+    from typing_extensions import Unpack
+
+    from concoord._jobs.tasks import Positional, StartOptions, State, TaskOptions, Ts
+
+__all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class Handle(Generic[R]):
+    """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
+
+    def __init__(self, jobs: Jobs, id: str) -> None:
+        """Refer to a job. Programs get handles from `Task.start` and `Jobs.handle`."""
+        self.id, self._jobs = id, jobs
+
+    def result(self, timeout: float | None = None) -> R:
+        """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
+        deadline = tasks.Deadline(self.id, timeout)
+        while (outcome := self._call("outcome"))[0] not in FINISHED:
+            seconds = deadline.remaining(outcome[0])
+            if not self._call("wait", seconds):
+                time.sleep(min(seconds, tasks.POLL_SECONDS))
+        result: R = tasks.result_of(self.id, *outcome)
+        return result
+
+    def status(self) -> State:
+        """Return the state of the job."""
+        state: State = self._call("outcome")[0]
+        return state
+
+    def signal(self, name: str, value: object = None) -> bool:
+        """Send a value to `job.wait_for(name)`, now or later. Return False if it comes too late."""
+        return self._change("signal", name, encoded=encode(value))
+
+    def cancel(self) -> bool:
+        """Cancel the job. A running task ends at its next step. Return False if it has finished."""
+        return self._change("cancel")
+
+    def retry(self) -> bool:
+        """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
+        return self._change("retry")
+
+    def delete(self) -> bool:
+        """Delete a job that is done, dead or cancelled. Return False for any other."""
+        return self._change("delete")
+
+    def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
+        return self._jobs._call(method, self.id, *args, **kwargs)  # noqa: SLF001 - of this module
+
+    def _change(self, method: str, *args: Any, **kwargs: Any) -> bool:
+        has_changed: bool = self._call(method, *args, **kwargs)
+        return has_changed
+
+    def __repr__(self) -> str:
+        """Return the id and the queue."""
+        return f"<Handle {self.id!r} of {self._jobs!r}>"
+
+
+class Task(tasks.BaseTask, Generic[P, R]):
+    """A function that workers run as a job."""
+
+    if TYPE_CHECKING:
+
+        def _signature(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
+    def start(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]: ...
+    @overload
+    def start(
+        self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
+    ) -> Handle[T]: ...
+    def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
+        """Start a job with these arguments. Four keyword arguments are options instead.
+
+        - `id`: if a job with this id exists, no other is started, and the handle refers to it.
+        - `delay`: the job begins after so many seconds.
+        - `priority`: ready jobs with a greater one run first. The default is 0.
+        - `key`: at most `per_key` jobs of the task with this key run at once.
+        """
+        return self._start(args, kwargs)
+
+    def handle(self, id: str) -> Handle[R]:
+        """Return the handle of a job of this task, without a call."""
+        return Handle(self._jobs, id)
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[AsyncJob, P], Coroutine[Any, Any, R]], /
+    ) -> Task[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[Concatenate[Job, P], R], /) -> Task[P, R]: ...
+
+
+class Jobs(Proxy, tasks.Registry):
+    """A queue of jobs that outlive their workers.
+
+    >>> jobs = Jobs("127.0.0.1:14000", name="billing")
+    >>> @jobs.task(max_attempts=5)
+    ... def invoice(job: Job, customer: str) -> str:
+    ...     return job.step("charge", charge, customer)
+    >>> invoice.start("bob", id="invoice-17").result(timeout=60)
+
+    The first call connects, so a module can create the proxy when it is imported. The replicas must
+    host the class: `-o concoord.object.jobs.Jobs`.
+    """
+
+    _class = JOBS
+
+    def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
+        return Client.lazy(bootstrap, timeout, type(self), name)
+
+    @overload
+    def task(
+        self, function: Callable[Concatenate[AsyncJob, P], Coroutine[Any, Any, R]], /
+    ) -> Task[P, R]: ...
+    @overload
+    def task(self, function: Callable[Concatenate[Job, P], R], /) -> Task[P, R]: ...
+    @overload
+    def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
+    def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
+        """Make a function a task. Its first parameter gets a `Job`, or an `AsyncJob`.
+
+        - `name`: by default that of the function. Jobs refer to their task by it.
+        - `max_attempts`: after so many exceptions, deaths and time-outs the job is dead. Default 3.
+        - `backoff`, `max_backoff`: the seconds before the second attempt, which then double up to
+          the limit. Each wait is a random part of that, at least half. Defaults 1 and 3600.
+        - `time_limit`: the seconds for which the job may stay on a worker.
+        - `concurrency`: how many jobs of the task may run at once, on all workers together.
+        - `per_key`: the same for its jobs with one `key`. Default 1.
+        """
+        return self._register(Task, function, options)
+
+    def start(
+        self,
+        task: str,
+        args: Sequence[Any] = (),
+        kwargs: dict[str, Any] | None = None,
+        *,
+        per_key: int = 1,
+        **options: Unpack[StartOptions],
+    ) -> Handle[Any]:
+        """Start a job by the name of its task. The options are those of `Task.start`."""
+        arguments = tasks.start_arguments(args, kwargs, options)
+        self._call("start", task, per_key=per_key, **arguments)
+        return Handle(self, arguments["id"])
+
+    def handle(self, id: str) -> Handle[Any]:
+        """Return the handle of a job, without a call."""
+        return Handle(self, id)
+
+    def find(
+        self,
+        state: State | None = None,
+        task: str | None = None,
+        after: str | None = None,
+        limit: int = 100,
+    ) -> dict[str, Any]:
+        """Return a page of `jobs`. Unless its `next` is None, pass that as `after` for more."""
+        page: dict[str, Any] = self._call("find", state, task, after, limit)
+        return page
+
+    def show(self, id: str) -> dict[str, Any] | None:
+        """Return a job with its steps and attempts, or None if there is none."""
+        job: dict[str, Any] | None = self._call("show", id)
+        return job
+
+    def counts(self) -> dict[str, Any]:
+        """Return the numbers of jobs by state and by task, and of all that have ever ended."""
+        counts: dict[str, Any] = self._call("counts")
+        return counts
+
+    def keep_finished(self, seconds: float) -> None:
+        """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
+        self._call("keep_finished", seconds)
+
+    def run_forever(self, concurrency: int = CONCURRENCY) -> None:
+        """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.
+
+        Outside of the main thread, it runs until the proxy is closed. Failures and the loss of
+        contact with the cluster are logged to `concoord.jobs`.
+        """
+        run_until_signal(self, concurrency)
+
+    def worker(self, concurrency: int = CONCURRENCY) -> AbstractContextManager[None]:
+        """Run jobs in the background during a `with` block. Its end hands them back."""
+        return in_thread(self, concurrency)

@@ -1,0 +1,454 @@
+"""Jobs on clusters, with workers in threads, in event loops and in processes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import json
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pydantic
+import pytest
+from dev import CONCOORD, until
+
+import concoord
+from concoord._jobs import worker as worker_module
+from concoord.aio.jobs import Jobs as AsyncJobs
+from concoord.exception import (
+    AccessDeniedError,
+    CallTimeoutError,
+    FatalJobError,
+    JobCancelledError,
+    JobFailedError,
+    NoSuchJobError,
+    NoSuchMethodError,
+    RefusedError,
+)
+from concoord.object.jobs import WAITERS_MAX
+from concoord.proxy.jobs import Jobs
+from concoord.testing import Cluster
+
+pytestmark = pytest.mark.timeout(120)
+
+SESSION_TIMEOUT = 3
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3, Jobs, durable=True, options=["--session-timeout", str(SESSION_TIMEOUT)]) as it:
+        yield it
+
+
+@pytest.fixture
+def jobs(cluster, request):
+    with Jobs(cluster.address, name=request.node.name) as jobs:
+        yield jobs
+
+
+@pytest.fixture
+def spawn(cluster, request):
+    """Start a process of `job_worker.py`."""
+    program = Path(__file__).with_name("job_worker.py")
+    command = [sys.executable, program, cluster.address, request.node.name]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with contextlib.ExitStack() as stack:
+
+        def spawn():
+            process = stack.enter_context(subprocess.Popen(command, **pipes, text=True, bufsize=1))
+            stack.callback(process.kill)
+            return process
+
+        yield spawn
+
+
+def asked(process, step):
+    """Wait until a worker runs a step. Return attempt, token and step key."""
+    line = next(it for it in process.stdout if it.startswith(step))
+    _, attempt, token, key = line.split()
+    return int(attempt), int(token), key
+
+
+def outcomes(jobs, handle):
+    return [it["outcome"] for it in jobs.show(handle.id)["attempts"]]
+
+
+def wait_for_workers(jobs, count=1):
+    """Give workers the time to wait in `take`. Tests hold also if they don't."""
+    jobs.counts()
+    time.sleep(0.2 * count)
+
+
+@dataclasses.dataclass
+class Receipt:
+    cents: int
+
+
+class Order(pydantic.BaseModel):
+    item: str
+
+
+def test_job_sleeps_and_waits_without_a_worker_and_repeats_no_step(cluster, jobs):
+    calls = []
+
+    @jobs.task
+    def invoice(job, order, cents=0):
+        receipt = job.step("charge", lambda: calls.append(order) or Receipt(cents))
+        job.sleep("grace", days=3)
+        with pytest.raises(TimeoutError, match="'objection'"):
+            job.wait_for("objection", hours=1)
+        return receipt, job.wait_for("early"), job.wait_for("approval"), job.attempt
+
+    handle = invoice.start(Order(item="pen"), cents=5, id="invoice-17")
+    invoice.start(Order(item="other"), id="invoice-17")
+    assert handle.signal("early", Receipt(1))
+    assert not handle.signal("early", Receipt(2))
+    with jobs.worker(concurrency=1):
+        until(lambda: handle.status() == "sleeping")
+        cluster.advance(days=3)
+        until(lambda: handle.status() == "waiting")
+        cluster.advance(hours=1)
+        until(lambda: len(jobs.show(handle.id)["steps"]) == 5)
+        with pytest.raises(TimeoutError, match="is still waiting"):
+            handle.result(timeout=0.1)
+        assert handle.signal("approval")
+        assert handle.result(30) == (Receipt(5), Receipt(1), None, 1)
+    assert calls == [Order(item="pen")]
+    shown = json.loads(json.dumps(jobs.show(handle.id)))
+    assert shown["arguments"] == "Order(item='pen'), cents=5"
+    charge, grace, *_ = shown["steps"]
+    assert (charge["result"], grace["kind"]) == ("Receipt(cents=5)", "sleep")
+    assert grace["ended"] - grace["started"] == pytest.approx(3 * 86400, abs=30)
+    cluster.advance(days=7)
+    with pytest.raises(NoSuchJobError):
+        handle.status()
+
+
+def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
+    keys, calls = [], []
+
+    @jobs.task(max_attempts=2, backoff=0.01)
+    def flaky(job):
+        job.step("once", calls.append, job.attempt)
+        job.step("call", lambda: keys.append(job.step_key) or 1 / (job.attempt // 3))
+        return job.attempt
+
+    handle = flaky.start()
+    with jobs.worker():
+        with pytest.raises(JobFailedError, match="ZeroDivisionError: division by zero"):
+            handle.result(30)
+        cluster.advance(days=30)
+        (dead,) = jobs.find("dead")["jobs"]
+        assert "in flaky" in jobs.show(dead["id"])["attempts"][1]["traceback"]
+        assert handle.retry()
+        assert handle.result(30) == 3
+        assert (calls, len(keys), len(set(keys))) == ([1], 3, 1)
+        # A new job with the same id has other keys.
+        assert handle.delete()
+        with pytest.raises(JobFailedError):
+            flaky.start(id=handle.id).result(30)
+    assert len(set(keys)) == 2
+
+
+def raise_(error):
+    raise error
+
+
+@pytest.mark.parametrize(
+    ("body", "text", "attempts"),
+    [
+        (lambda job: job.step("open", object), "the result of the step 'open' can't be stored", 1),
+        (lambda job: threading.Lock(), "the result can't be stored: .*lock", 1),
+        (lambda job: bytes(5 << 20), "the result can't be stored: .*3 MiB", 1),
+        (lambda job: [job.step(it, bytes, 2 << 20) for it in "ab"], "step 'b' can't be stored", 1),
+        (lambda job: job.step("a", bytes, 2 << 20), "the result can't be stored: .*3 MiB", 1),
+        (lambda job: [job.step("a", int) for _ in "12"], "two steps with the name 'a'", 1),
+        (lambda job: raise_(FatalJobError("no such \udcff")), r"no such \\udcff", 1),
+        (lambda job: job.step("a", str, job.step_key), "exists only inside a step", 2),
+        (lambda job: sys.exit(3), "SystemExit: 3", 2),
+    ],
+    ids=range(9),
+)
+def test_mistake_of_a_task_gives_a_clear_error(jobs, body, text, attempts):
+    handle = jobs.task(max_attempts=2, backoff=0)(body).start()
+    with jobs.worker(), pytest.raises(JobFailedError, match=text):
+        handle.result(30)
+    assert outcomes(jobs, handle) == ["failed"] * attempts
+
+
+def test_mistakes_in_a_start_are_found_without_a_call():
+    jobs = Jobs("127.0.0.1:1")
+    task = jobs.task(name="task")(lambda job, customer, key=None: None)
+    with pytest.raises(TypeError, match="missing a required argument: 'customer'"):
+        task.start()
+    with pytest.raises(TypeError, match="key= is an option of start"):
+        task.start("bob", key="k")
+    with pytest.raises(ValueError, match="there is a task 'task' already"):
+        jobs.task(name="task")(lambda job: None)
+    with pytest.raises(TypeError, match="needs a first parameter"):
+        jobs.task(lambda: None)
+    with pytest.raises(ValueError, match="max_attempts"):
+        jobs.task(max_attempts=0)(lambda job: None)
+
+
+def test_hanging_thread_loses_its_job_and_its_place(jobs):
+    is_released, steps = threading.Event(), []
+
+    @jobs.task(time_limit=1, backoff=0, max_attempts=20)
+    def hang(job):
+        try:
+            if job.attempt == 1:
+                is_released.wait()
+            return job.step("late", lambda: job.attempt)
+        finally:
+            steps.append(job.attempt)
+
+    handle = hang.start()
+    with jobs.worker(concurrency=1):
+        result = handle.result(30)
+        is_released.set()
+        until(lambda: 1 in steps)
+    assert handle.result() == result > 1
+    assert outcomes(jobs, handle)[0] == "timed_out"
+
+
+def test_cancelled_job_ends_at_its_next_step(jobs):
+    is_running, is_cancelled, reached = threading.Event(), threading.Event(), []
+
+    @jobs.task
+    def long(job):
+        try:
+            job.step("first", lambda: is_running.set() or is_cancelled.wait())
+            reached.append("second")
+        except Exception:
+            reached.append("handler")
+        finally:
+            reached.append("end")
+
+    with jobs.worker():
+        handle = long.start()
+        is_running.wait()
+        assert handle.cancel()
+        is_cancelled.set()
+        assert until(lambda: reached) == ["end"]
+    with pytest.raises(JobCancelledError):
+        handle.result()
+
+
+def test_limits_hold_across_workers_and_many_clients_get_results(jobs):
+    running, seen = [], []
+
+    def count(job, group):
+        running.append(group)
+        seen.append((group, running.count(group)))
+        time.sleep(0.02)
+        running.remove(group)
+        return group
+
+    limited = jobs.task(name="limited", concurrency=2)(count)
+    keyed = jobs.task(name="keyed")(count)
+    groups = ["all", "x", "y"] * (WAITERS_MAX // 2)
+    handles = [limited.start(it) if it == "all" else keyed.start(it, key=it) for it in groups]
+    with ThreadPoolExecutor(len(handles)) as pool:
+        results = pool.map(lambda it: it.result(30), handles)
+        with jobs.worker(), jobs.worker():
+            assert list(results) == groups
+    assert dict(sorted(seen)) == {"all": 2, "x": 1, "y": 1}
+
+
+def test_unknown_task_waits_for_a_worker_that_knows_it(cluster, jobs):
+    known = jobs.task(name="known")(lambda job: 1)
+    with jobs.worker(), Jobs(cluster.address, name=known.queue) as newer:
+        handle = jobs.start("new", [2], priority=9)
+        assert known.start().result(30) == 1
+        assert handle.status() == "ready"
+        newer.task(name="new")(lambda job, number: number)
+        with newer.worker():
+            assert handle.result(30) == 2
+
+
+def test_transaction_starts_all_of_its_jobs_or_none(jobs):
+    def start(*ids):
+        with jobs.session.transaction():
+            return [jobs.start("task", id=it) for it in ids]
+
+    with pytest.raises(ValueError, match="the id of a job"):
+        start("a", "")
+    assert [it.status() for it in start("b", None)] == ["ready", "ready"]
+    assert jobs.show("a") is None
+
+
+def test_asyncio_runs_both_kinds_of_tasks_and_hands_jobs_back(cluster):
+    async def main():
+        jobs, is_hanging = AsyncJobs(cluster.address, name="asyncio"), asyncio.Event()
+
+        @jobs.task
+        async def both(job, number):
+            async def key():
+                await asyncio.sleep(0.01)
+                return job.step_key
+
+            keys = await asyncio.gather(job.step("a", key), job.step("b", key))
+            await job.sleep("nap", 0.01)
+            return len(set(keys)), await job.step("c", abs, number), await job.wait_for("go")
+
+        @jobs.task(time_limit=1, max_attempts=1)
+        async def hang(job):
+            is_hanging.set()
+            await asyncio.Event().wait()
+
+        plain = jobs.task(name="plain")(lambda job: job.step("a", threading.get_ident))
+        async with jobs:
+            async with jobs.worker():
+                handle = await both.start(-3, delay=0.01)
+                await handle.signal("go", "now")
+                assert await handle.result(30) == (2, 3, "now")
+                assert await (await plain.start()).result(30) != threading.get_ident()
+                hanging = await hang.start()
+                await is_hanging.wait()
+            assert await hanging.status() == "ready"
+            async with jobs.worker():
+                with pytest.raises(JobFailedError, match="time limit of 1 s"):
+                    await hanging.result(30)
+            assert (await jobs.counts())["totals"]["timed_out"] == 1
+
+    asyncio.run(main())
+
+
+def test_job_of_a_killed_worker_moves_on_in_time(jobs, spawn):
+    handle, first = jobs.start("dialogue"), spawn()
+    first.stdin.write("one\n")
+    _, token, key = asked(first, "second")
+    second = spawn()
+    wait_for_workers(jobs, 3)
+    first.kill()
+    killed = time.monotonic()
+    attempt, later_token, later_key = asked(second, "second")
+    assert time.monotonic() - killed < SESSION_TIMEOUT + 2
+    assert (attempt, later_key) == (2, key)
+    assert later_token > token
+    second.kill()
+    with pytest.raises(JobFailedError, match="the worker has died"):
+        handle.result(30)
+    assert outcomes(jobs, handle) == ["lost", "lost"]
+
+
+def test_paused_worker_is_refused_and_then_works_again(jobs, spawn):
+    handle, first = jobs.start("dialogue"), spawn()
+    asked(first, "first")
+    first.send_signal(signal.SIGSTOP)
+    second = spawn()
+    asked(second, "first")
+    first.stdin.write("late\n")
+    first.send_signal(signal.SIGCONT)
+    next(it for it in first.stdout if "its late result is dropped" in it)
+    other = jobs.start("dialogue")
+    first.stdin.write("c\nd\n")
+    assert other.result(30) == ("c", "d")
+    second.stdin.write("a\nb\n")
+    assert handle.result(30) == ("a", "b")
+
+
+def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
+    handle, first = jobs.start("dialogue"), spawn()
+    first.stdin.write("one\n")
+    asked(first, "second")
+    first.terminate()
+    assert first.stdout.readline() == "stopped\n"
+    assert (handle.status(), outcomes(jobs, handle)) == ("ready", ["handed_back"])
+    assert asked(spawn(), "second")[0] == 1
+
+
+def test_silent_idle_worker_delays_no_job(jobs):
+    policy = vars(jobs.task(name="task")(lambda job: job.attempt).policy)
+    with ThreadPoolExecutor(1) as pool:
+        # It is told of the job, and never calls again.
+        silent = pool.submit(jobs._call, "take", "silent", {"task": policy}, 1)
+        wait_for_workers(jobs)
+        with jobs.worker():
+            wait_for_workers(jobs)
+            assert jobs.start("task").result(10) == 1
+        assert silent.result() == []
+
+
+def test_job_in_a_lost_reply_is_handed_back(jobs, monkeypatch):
+    call, lost = worker_module.call, []
+
+    async def lose_first_jobs(client, method, args, kwargs):
+        reply = await call(client, method, args, kwargs)
+        if method == "take" and reply and not lost:
+            lost.append(reply)
+            raise CallTimeoutError
+        return reply
+
+    monkeypatch.setattr(worker_module, "call", lose_first_jobs)
+    handle = jobs.task(lambda job: job.attempt).start()
+    with jobs.worker():
+        assert handle.result(30) == 1
+    assert outcomes(jobs, handle) == ["handed_back", "done"]
+
+
+def test_token_for_one_queue_reaches_its_jobs_and_no_others(cluster, tmp_path):
+    token = tmp_path / "token"
+    command = [*CONCOORD, "key", "client", "web", "--call", "Jobs/mine", "--call", "StoredJob/*"]
+    subprocess.run([*command, "-o", token], check=True, capture_output=True)
+    address = f"{cluster.address}?key={token}"
+    with Jobs(address, name="mine") as mine, Jobs(address, name="other") as other:
+        with Jobs(cluster.address, name="other") as operator:
+            operator.start("task", id="job")
+        handle = mine.task(name="task")(lambda job: job.step("a", int)).start()
+        with mine.worker():
+            assert handle.result(30) == 0
+        other.task(name="task")(lambda job: None)
+        with pytest.raises(AccessDeniedError):
+            other.run_forever()
+    stored = concoord.connect(address, cls="concoord.object.storedjob.StoredJob", name="other/job")
+    with stored:
+        for method in "details", "cancel":
+            with pytest.raises(NoSuchMethodError):
+                stored._call(method)
+
+
+def test_upgrade_adds_the_classes_that_jobs_need():
+    def upgrade(*words):
+        command = [*CONCOORD, "upgrade", "-b", cluster.address, *words]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    with Cluster(1, "booking.Booking") as cluster, Jobs(cluster.address) as jobs:
+        task = jobs.task(lambda job: 1)
+        with pytest.raises(RefusedError, match="concoord upgrade"):
+            jobs.run_forever()
+        assert "booking.Booking is not here" in upgrade("Jobs").stderr
+        with jobs.worker():
+            assert task.start().result(30) == 1
+    with Cluster(1, Jobs) as cluster:
+        assert "already runs" in upgrade("Jobs").stdout
+        assert "__concoord_needs__" in upgrade("--remove", "JobPage").stderr
+
+
+def test_worker_and_jobs_survive_an_outage(cluster):
+    is_down, steps = threading.Event(), []
+    with Jobs(cluster.address, timeout=1, name="outage") as jobs:
+
+        @jobs.task(max_attempts=9)
+        def task(job, number):
+            job.step("before", steps.append, number)
+            return job.step("during", lambda: is_down.wait() and number)
+
+        with Jobs(cluster.address, name="outage") as client, jobs.worker(concurrency=4):
+            handles = [client.start("task", [it]) for it in range(3)]
+            until(lambda: all(client.show(it.id)["steps"] for it in handles))
+            for replica in cluster.replicas:
+                replica.kill()
+            is_down.set()
+            time.sleep(2)
+            cluster.restart()
+            assert [it.result(60) for it in handles] == [0, 1, 2]
+            assert client.start("task", [3]).result(60) == 3
+    assert sorted(steps) == [0, 1, 2, 3]

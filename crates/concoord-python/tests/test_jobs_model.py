@@ -1,0 +1,383 @@
+"""The hosted classes of jobs, without a cluster: against a model, and with bad input."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import random
+
+import pytest
+
+import concoord
+from concoord import Caller, decode, encode
+from concoord.exception import NoSuchJobError, TooLargeError
+from concoord.object import jobpage
+from concoord.object.jobpage import JobPage
+from concoord.object.jobs import Jobs
+from concoord.object.storedjob import FINISHED, STATES, StoredJob
+from concoord.testing import LocalObjects
+
+POLICY = {
+    "max_attempts": 3,
+    "backoff": 0,
+    "max_backoff": 0,
+    "time_limit": None,
+    "concurrency": None,
+}
+TASKS = {
+    "free": POLICY,
+    "limited": {**POLICY, "concurrency": 2},
+    "timed": {**POLICY, "time_limit": 10, "max_attempts": 2},
+}
+KEEP, PER_KEY = 50, 2
+
+
+@dataclasses.dataclass
+class Expected:
+    """What a job must be."""
+
+    task: str
+    rank: tuple[int, int]
+    key: str | None
+    state: str = "ready"
+    due: int | None = None
+    token: int = 0
+    worker: str = ""
+    used: int = 0
+    awaited: str | None = None
+    result: bytes | None = None
+    steps: dict = dataclasses.field(default_factory=dict)
+    signals: dict = dataclasses.field(default_factory=dict)
+
+    def enter(self, state, due=None):
+        self.state, self.due, self.token = state, due, 0
+
+    def fail(self):
+        self.used += 1
+        self.enter("dead" if self.used == TASKS[self.task]["max_attempts"] else "ready")
+
+    def resume(self, value):
+        if self.awaited:
+            self.steps[self.awaited], self.awaited = value, None
+        self.enter("ready")
+
+
+class World:
+    """Clients and workers that act at random. Workers keep using each token that they ever had."""
+
+    def __init__(self, seed):
+        self.rng, self.objects = random.Random(seed), LocalObjects(Jobs)
+        self.queue = self.objects.get(Jobs, "q")
+        self.queue.keep_finished(KEEP)
+        self.jobs: dict[str, Expected] = {}
+        self.sessions, self.tokens = {"a": 2, "b": 3, "c": 4}, [("none", 0)]
+        self.now = self.count = 0
+
+    def start(self):
+        rng, self.count = self.rng, self.count + 1
+        name, task = f"job {rng.randrange(80)}", rng.choice([*TASKS, "unknown"])
+        task = self.jobs[name].task if name in self.jobs else task
+        priority, delay = rng.choice([0, 0, 5, -5]), rng.choice([0, 0, 0, 7])
+        key = rng.choice([None, "x", "xy"])
+        options = {"delay": delay, "priority": priority, "key": key, "per_key": PER_KEY}
+        assert self.queue.start(task, [name], id=name, **options) == name
+        if name not in self.jobs:
+            self.jobs[name] = Expected(task, (-priority, self.count), key)
+            if delay:
+                self.jobs[name].enter("sleeping", self.now + delay)
+
+    def may_run(self, job):
+        running = [it for it in self.jobs.values() if it.state == "running" and it.task == job.task]
+        if job.state != "ready" or len(running) == TASKS[job.task]["concurrency"]:
+            return False
+        return job.key is None or sum(it.key == job.key for it in running) < PER_KEY
+
+    def take(self):
+        worker, count = self.rng.choice(list(self.sessions)), self.rng.randint(1, 4)
+        known = {it: TASKS[it] for it in self.rng.sample(list(TASKS), self.rng.randint(1, 3))}
+        self.objects.caller = Caller(session=self.sessions[worker])
+        taken = self.queue.take(worker, known, count, 0)
+        for each in taken:
+            job = self.jobs[each["id"]]
+            assert job.task in known
+            assert self.may_run(job)
+            # A job with a key may also wait for one that got the key's slot before it.
+            others = [it for it in self.jobs.values() if it.task in known and it.key is None]
+            assert not [it for it in others if self.may_run(it) and it.rank < job.rank]
+            assert each["token"] > self.tokens[-1][1]
+            assert {name: value for name, (_, value) in each["steps"].items()} == job.steps
+            assert decode(each["arguments"]) == ([each["id"]], {})
+            limit = TASKS[job.task]["time_limit"]
+            job.enter("running", limit and self.now + limit)
+            job.token, job.worker = each["token"], worker
+            self.tokens.append((each["id"], each["token"]))
+        if len(taken) < count:
+            assert not [it for it in self.jobs.values() if it.task in known and self.may_run(it)]
+
+    def report(self):
+        name, token = self.rng.choice(self.tokens[-12:])
+        job = self.jobs.get(name)
+        is_held = job is not None and job.token == token
+        step, value = self.rng.choice("pqrs"), encode(self.rng.random())
+        match self.rng.choice(["step", "step", "finish", "fail", "sleep", "wait"]):
+            case "step":
+                assert self.queue.store_step(name, token, step, value, 0) == is_held
+                if is_held:
+                    job.steps.setdefault(step, value)
+            case "finish":
+                assert self.queue.finish(name, token, value) == is_held
+                if is_held:
+                    job.enter("done", self.now + KEEP)
+                    job.result = value
+            case "fail":
+                assert self.queue.fail(name, token, "error", "", False) == is_held
+                if is_held:
+                    job.fail()
+            case kind if not is_held or step not in job.steps:
+                seconds = 5 if kind == "sleep" else self.rng.choice([None, 20])
+                signal = self.queue.suspend(name, token, step, kind == "wait", seconds)
+                assert signal == (job.signals.get(step) if is_held and kind == "wait" else None)
+                if is_held:
+                    job.steps[step] = signal
+                if is_held and signal is None:
+                    job.awaited = step
+                    state = "sleeping" if kind == "sleep" else "waiting"
+                    job.enter(state, seconds and self.now + seconds)
+
+    def held_by(self, worker):
+        return [it for it in self.jobs.values() if it.state == "running" and it.worker == worker]
+
+    def crash(self):
+        worker = self.rng.choice(list(self.sessions))
+        self.objects.caller = Caller(session=self.sessions[worker])
+        self.objects.end_session()
+        self.sessions[worker] = max(self.sessions.values()) + 1
+        for job in self.held_by(worker):
+            job.fail()
+
+    def hand_back(self):
+        worker = self.rng.choice(list(self.sessions))
+        kept = [it.token for it in self.held_by(worker) if self.rng.random() < 0.3]
+        returned = [it for it in self.held_by(worker) if it.token not in kept]
+        assert self.queue.hand_back(worker, kept) == len(returned)
+        for job in returned:
+            job.enter("ready")
+
+    def manage(self):
+        name = f"job {self.rng.randrange(80)}"
+        job, method = self.jobs.get(name), self.rng.choice(["cancel", "retry", "delete", "signal"])
+        arguments = [self.rng.choice("pqrs"), self.count] if method == "signal" else []
+        if job is None:
+            with pytest.raises(NoSuchJobError):
+                getattr(self.queue, method)(name, *arguments)
+            return
+        is_awaited = job.state == "waiting" and job.awaited in arguments
+        is_known = not arguments or arguments[0] in {**job.steps, **job.signals}
+        is_allowed = {
+            "cancel": job.state not in FINISHED,
+            "retry": job.state in ("dead", "cancelled"),
+            "delete": job.state in FINISHED,
+            "signal": is_awaited or not (is_known or job.state in ("done", "cancelled")),
+        }[method]
+        assert getattr(self.queue, method)(name, *arguments) == is_allowed
+        match method if is_allowed else None:
+            case "cancel":
+                job.steps.pop(job.awaited, None)
+                job.awaited = None
+                job.enter("cancelled", self.now + KEEP)
+            case "retry":
+                job.used = 0
+                job.enter("ready")
+            case "delete":
+                del self.jobs[name]
+            case "signal":
+                job.signals[arguments[0]] = encode(self.count)
+                if is_awaited:
+                    job.resume(encode(self.count))
+
+    def advance(self):
+        seconds = self.rng.randint(1, 4)
+        self.objects.advance(seconds)
+        self.now += seconds
+        for name, job in list(self.jobs.items()):
+            if job.due is None or job.due > self.now:
+                continue
+            if job.state in FINISHED:
+                del self.jobs[name]
+            elif job.state == "running":
+                job.fail()
+            else:
+                job.resume(None)
+
+    def check(self):
+        listed, page = [], {"next": ""}
+        state, task = self.rng.choice([None, *STATES]), self.rng.choice([None, *TASKS])
+        while page["next"] is not None:
+            page = self.queue.find(state, task, page["next"] or None, self.rng.randint(1, 30))
+            listed += [(it["id"], it["state"]) for it in page["jobs"]]
+        wanted = [(name, it) for name, it in self.jobs.items() if state in (None, it.state)]
+        assert sorted(listed) == sorted(
+            (n, it.state) for n, it in wanted if task in (None, it.task)
+        )
+        counts = self.queue.counts()["tasks"]
+        found = {(task, state): n for task, each in counts.items() for state, n in each.items()}
+        assert found == collections.Counter((it.task, it.state) for it in self.jobs.values())
+        for name, job in self.jobs.items():
+            assert self.queue.outcome(name)[:2] == (job.state, job.result)
+        assert len(self.objects.names(StoredJob)) == len(self.jobs)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_queue_behaves_like_its_model(seed, monkeypatch):
+    monkeypatch.setattr(jobpage, "KEYS_MAX", 3 + seed % 3)
+    world = World(seed)
+    weights = {"start": 5, "take": 4, "report": 9, "manage": 4, "advance": 2}
+    weights.update(crash=1, hand_back=1)
+    for count, action in enumerate(world.rng.choices(list(weights), list(weights.values()), k=700)):
+        getattr(world, action)()
+        if count % 25 == 0:
+            world.check()
+    assert len(world.objects.names(JobPage)) > 10
+    for name in world.jobs:
+        world.queue.cancel(name)
+        world.queue.delete(name)
+    assert world.objects.names(StoredJob) == world.objects.names(JobPage) == []
+    assert world.queue.counts()["tasks"] == {}
+
+
+@pytest.fixture
+def objects():
+    return LocalObjects(Jobs, Shop)
+
+
+def take(queue, **policy):
+    return queue.take("worker", {"task": {**POLICY, **policy}}, 1, 0)
+
+
+class Shop:
+    @concoord.atomic
+    def order(self, item, is_refused):
+        started = concoord.start_job("q", "task", item, id=item, express=True)
+        if is_refused:
+            raise LookupError(item)
+        return started
+
+
+def test_atomic_method_starts_a_job_only_if_it_succeeds(objects):
+    with pytest.raises(LookupError):
+        objects.get(Shop).order("pen", True)
+    assert objects.names(Jobs) == objects.names(StoredJob) == []
+    assert objects.get(Shop).order("ink", False) == "ink"
+    assert objects.get(Jobs, "q").show("ink")["arguments"] == "'ink', express=True"
+
+
+def test_start_job_names_the_command_that_adds_its_class():
+    with pytest.raises(RuntimeError, match=r"concoord upgrade concoord\.object\.jobs\.Jobs"):
+        LocalObjects(Shop).get(Shop).order("pen", False)
+
+
+def test_backoff_doubles_up_to_its_limit_with_jitter(objects):
+    queue, parts = objects.get(Jobs), set()
+    queue.start("task", id="job")
+    for longest in 10, 20, 40, 50, 50:
+        (job,) = take(queue, max_attempts=9, backoff=10, max_backoff=50)
+        queue.fail("job", job["token"], "error", "", False)
+        shown = queue.show("job")
+        parts.add(part := (shown["due"] - shown["changed"]) / longest)
+        assert 0.499 < part < 1.001
+        objects.advance(longest * part - 0.1)
+        assert take(queue) == []
+        objects.advance(0.2)
+    assert len(parts) == 5
+
+
+def test_job_of_a_dead_worker_needs_no_backoff(objects):
+    queue = objects.get(Jobs)
+    queue.start("task")
+    take(queue, backoff=100, max_backoff=100)
+    objects.end_session()
+    objects.caller = Caller(session=2)
+    assert take(queue)[0]["attempt"] == 2
+    assert queue.counts()["totals"]["lost"] == 1
+
+
+def test_jobs_that_must_wait_are_not_read_by_take(objects, monkeypatch):
+    queue = objects.get(Jobs)
+    for _ in range(600):
+        queue.start("task", key="busy")
+        queue.start("unknown")
+    queue.start("task", id="last")
+    take(queue)
+    used, enter = set(), objects._host._use
+    monkeypatch.setattr(objects._host, "_use", lambda key: (used.add(key), enter(key)))
+    assert take(queue)[0]["id"] == "last"
+    assert take(queue) == []
+    assert len(used) <= 5
+
+
+def test_queue_reaches_no_job_of_another(objects):
+    objects.get(Jobs, "a/b").start("task", id="c")
+    for name, job in ("a", "b/c"), ("a%2Fb", "c"):
+        assert objects.get(Jobs, name).show(job) is None
+    with pytest.raises(AttributeError, match="no public method 'cancel'"):
+        objects.get(StoredJob, *objects.names(StoredJob)).cancel(0)
+    with pytest.raises(AttributeError, match="no public method 'moved'"):
+        objects.get(Jobs, "a/b").moved((None, None), None)
+
+
+def test_removed_objects_block_no_other_job(objects):
+    queue = objects.get(Jobs, "q")
+    for name in "abc":
+        queue.start("task", id=name, delay=5 * (name == "c"))
+    objects.remove(StoredJob, "q/a")
+    assert [it["id"] for it in take(queue) + take(queue)] == ["b"]
+    objects.remove(Jobs, "q")
+    objects.advance(5)
+    assert take(queue)[0]["id"] == "c"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"id": ""},
+        {"id": "a\tb"},
+        {"id": 7},
+        {"key": "k" * 256},
+        {"delay": float("nan")},
+        {"delay": -1},
+        {"priority": 0.5},
+        {"per_key": 0},
+        {"args": "text"},
+        {"encoded": "text"},
+        {"encoded": bytes(3 << 20) + b"x"},
+    ],
+    ids=lambda it: next(iter(it)),
+)
+def test_bad_start_changes_nothing(objects, options):
+    with pytest.raises((TypeError, ValueError)):
+        objects.get(Jobs).start("task", **options)
+    assert objects.names(Jobs) == objects.names(StoredJob) == []
+
+
+@pytest.mark.parametrize("name", list(POLICY))
+def test_bad_policy_takes_no_job(objects, name):
+    objects.get(Jobs).start("task", id="job")
+    with pytest.raises(TypeError, match=name):
+        take(objects.get(Jobs), **{name: "1"})
+    assert objects.get(Jobs).outcome("job")[0] == "ready"
+
+
+def test_id_of_another_task_is_refused(objects):
+    objects.get(Jobs).start("task", id="job")
+    with pytest.raises(ValueError, match="exists already, with the task 'task'"):
+        objects.get(Jobs).start("other", id="job")
+
+
+def test_large_jobs_fit_into_the_reply_of_take(objects):
+    queue = objects.get(Jobs)
+    for name in "ab":
+        queue.start("task", [bytes(2_500_000)], id=name)
+    (job,) = queue.take("worker", {"task": POLICY}, 2, 0)
+    with pytest.raises(TooLargeError, match="the result of the step 'more' can't be stored"):
+        queue.store_step("a", job["token"], "more", bytes(1 << 20), 0)
+    assert queue.show("a")["arguments"].endswith(" bytes>")
