@@ -133,8 +133,9 @@ class Mixed(Replicas):
         with concoord.proxy.AtomicReference(",".join(others), name="ballast") as ballast:
             for number in range(LAG_MIB):
                 ballast.set(bytes(1 << 20))
-                if number == 0:
-                    # The replicas keep the whole log after their last checkpoint.
+                # The replicas keep the whole log after their last checkpoint. So one must follow
+                # the entries that are on their way to the paused replica, which still gets them.
+                if number == LAG_MIB // 2:
                     self.run("snapshot", "save", "backup", "-b", ",".join(others))
             ballast.set(None)
         self.processes[n].send_signal(signal.SIGCONT)
