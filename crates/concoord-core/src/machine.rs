@@ -345,12 +345,15 @@ impl Machine {
 
     /// Records the progress of the worker, and shows its result to `observe`. Returns the hash to
     /// compare with other replicas, and the reply to the client; `None` if the number belongs to a
-    /// read.
+    /// read, or the progress is no result.
     pub(crate) fn done(
         &mut self,
         done: &StepProgress,
         observe: impl FnOnce(&StepResult),
     ) -> Option<(AnswerHash, Option<Effect>)> {
+        if matches!(done, StepProgress::Noted(..)) {
+            return None;
+        }
         self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
     }
 
@@ -422,7 +425,7 @@ impl Machine {
     /// Turns a read of a hosted object into a request for the worker.
     pub(crate) fn hosted_read(&mut self, call: Call) -> HostedCall {
         let step = calls::hosted_read(&self.state, &self.objects, call);
-        HostedCall { number: self.next_number(), first_token: 0, step }
+        HostedCall { number: self.next_number(), first_token: 0, wants_notes: false, step }
     }
 }
 

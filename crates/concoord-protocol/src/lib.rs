@@ -11,6 +11,7 @@ pub mod code;
 pub mod error;
 pub mod events;
 pub mod fingerprint;
+pub mod history;
 pub mod interface;
 pub mod json_mark;
 pub mod limits;

@@ -12,6 +12,7 @@
 mod convert;
 mod encoded;
 mod instance;
+pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;
 

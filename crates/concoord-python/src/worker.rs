@@ -346,6 +346,7 @@ impl<'py> Service<'py> {
             StepProgress::Emitted(_, it) => {
                 it.object.class.len() + it.object.name.len() + it.value.len()
             }
+            StepProgress::Noted(_, notes) => notes.len(),
             StepProgress::Parked(_) => 0,
         };
         if !self.done.is_empty() && self.done_bytes + size > FRAME_RESULTS_BYTES {

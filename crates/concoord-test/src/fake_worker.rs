@@ -226,7 +226,7 @@ fn interface(class: String) -> Interface {
 /// Returns a call of that method, without arguments.
 pub fn call(number: u64, method: &str) -> HostedCall {
     let call = MethodCall { method: method.into(), ..MethodCall::default() };
-    HostedCall { number, first_token: number, step: HostedStep::Call(call) }
+    HostedCall { number, first_token: number, wants_notes: false, step: HostedStep::Call(call) }
 }
 
 /// Serves the replica at the standard input until it closes the socket, and ends the process.

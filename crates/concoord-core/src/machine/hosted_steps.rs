@@ -121,7 +121,7 @@ impl HostedSteps {
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.insert(number, unfinished);
-        HostedCall { number, first_token: unfinished.step, step }
+        HostedCall { number, first_token: unfinished.step, wants_notes: false, step }
     }
 
     /// Assigns a number to a step or a read.
@@ -179,7 +179,7 @@ impl StepResult {
         state.answers = state.answers.wrapping_add(answer.hash);
         let effect = match (self.progress, id) {
             // `Machine::take_events` has added it to the records.
-            (StepProgress::Emitted(..), _) => None,
+            (StepProgress::Emitted(..) | StepProgress::Noted(..), _) => None,
             (StepProgress::Woken(_, call, outcome), _) => {
                 state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))

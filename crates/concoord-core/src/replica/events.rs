@@ -9,6 +9,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::{ConnectionId, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::history::Batch;
 use concoord_protocol::message::{
     Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
@@ -66,6 +67,8 @@ pub struct Config {
     pub greeting: Duration,
     /// The quotas that this replica gives a cluster which has none.
     pub quotas: QuotaConfig,
+    /// Whether the replica returns [`Action::History`]. Otherwise it computes no records.
+    pub keeps_history: bool,
 }
 
 /// How a replica chooses the first quotas of its cluster.
@@ -221,6 +224,8 @@ pub enum Action {
     Contacts(Vec<Contact>),
     /// Send this backup to the client that requested it.
     Backup(ConnectionId, SnapshotMetadata, Snapshot),
+    /// Append these records to the history. After a restart, some come again.
+    History(Batch),
     /// The view has changed.
     View(View),
     /// This replica has started a new cluster.

@@ -255,6 +255,7 @@ fn config(durable: bool) -> Config {
         removes_durable: false,
         greeting: Duration::ZERO,
         quotas: QuotaConfig::UNLIMITED,
+        keeps_history: false,
     }
 }
 

@@ -452,6 +452,7 @@ impl World {
             }
             Action::Contacts(_) => self.dial(node),
             Action::NewCluster(_) => self.record("cluster created"),
+            Action::History(_) => {}
             Action::Serving => self.nodes[node].served = true,
             Action::Stop(reason) => {
                 self.trace(node, || format!("stop {reason:?}"));

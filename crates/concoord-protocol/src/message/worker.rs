@@ -147,6 +147,8 @@ pub struct HostedCall {
     pub number: u64,
     /// The least fencing token that the step may issue: its number in the cluster. 0 for a read.
     pub first_token: u64,
+    /// Whether the replica keeps a history, and so needs [`StepProgress::Noted`].
+    pub wants_notes: bool,
     /// What the worker must do.
     pub step: HostedStep,
 }
@@ -392,6 +394,9 @@ pub enum StepProgress {
     Woken(u64, CallId, Outcome),
     /// The step with this number has published an event, or a timer or hook before it has.
     Emitted(u64, Box<Emitted>),
+    /// The step with this number has these [notes](crate::history::Note) for the history. They are
+    /// no part of its result, since other replicas may keep no history.
+    Noted(u64, Bytes),
 }
 
 /// An event of a hosted object.
@@ -414,7 +419,8 @@ impl StepProgress {
             Self::Ended(number, _)
             | Self::Parked(number)
             | Self::Woken(number, ..)
-            | Self::Emitted(number, _) => *number,
+            | Self::Emitted(number, _)
+            | Self::Noted(number, _) => *number,
         }
     }
 

@@ -75,7 +75,7 @@ impl<'py> Host<'py> {
 
     /// Runs a step. Appends its progress: the calls that it has woken, and then its own.
     pub(super) fn apply(&self, call: &HostedCall, to: &mut Vec<StepProgress>) -> PyResult<()> {
-        let HostedCall { number, first_token, ref step } = *call;
+        let HostedCall { number, first_token, ref step, .. } = *call;
         running::set_first_token(first_token);
         for guard in step.parts().iter().filter_map(guard_of) {
             self.object.call_method1("settle", self.key(&guard.object))?;

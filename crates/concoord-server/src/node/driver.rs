@@ -465,6 +465,7 @@ impl Driver {
             Action::Persist(persist) => disk.storage().persist(persist),
             Action::Save(snapshot) => disk.storage().save(snapshot),
             Action::Store(action) => self.store.request(action),
+            Action::History(_) => {}
             Action::Serving => {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();
@@ -550,6 +551,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         worker_timeout: config.object.worker.diagnosis_timeout(),
         refused_is_dead: config.refused_is_dead,
         greeting: GREETING,
+        keeps_history: false,
         quotas: QuotaConfig {
             chosen: config.quotas,
             defaults: default_quotas(config.data_dir.as_deref())?,

@@ -78,6 +78,7 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         removes_durable: false,
         greeting: Duration::from_millis(300),
         quotas: QuotaConfig::UNLIMITED,
+        keeps_history: false,
     }
 }
 

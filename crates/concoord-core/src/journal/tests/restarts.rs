@@ -91,7 +91,7 @@ impl Process {
         let call = CallId { session: SessionId(1), sequence: step };
         let number = self.offset + step;
         let call = MethodCall { id: call, method: "add".into(), ..MethodCall::default() };
-        HostedCall { number, first_token: step, step: HostedStep::Call(call) }
+        HostedCall { number, first_token: step, wants_notes: false, step: HostedStep::Call(call) }
     }
 
     fn apply(&mut self, index: u64, steps: &[u64]) {

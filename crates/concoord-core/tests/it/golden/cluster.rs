@@ -243,6 +243,7 @@ impl Cluster {
             removes_durable: false,
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
+            keeps_history: false,
         };
         node.replica = Some(match recovered {
             Some(recovered) => Replica::recover(config, hosting, recovered).unwrap(),
@@ -368,6 +369,7 @@ impl Cluster {
                 }
             }
             Action::NewCluster(_) => self.print(format_args!("{at} starts a cluster")),
+            Action::History(_) => unreachable!("these replicas keep no history"),
             Action::Serving => self.print(format_args!("{at} serves clients")),
             Action::Stop(reason) => {
                 let reason = reason.map_or_else(|error| error.to_string(), |it| it.to_string());

@@ -143,6 +143,7 @@ impl World {
             removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
+            keeps_history: false,
         }
     }
 

@@ -97,7 +97,10 @@ impl Hosted {
             let Event::Done(done, _) = self.event().await else { panic!("calls are done") };
             let ended = done.into_iter().map(|done| match done {
                 StepProgress::Ended(number, outcome) => (number, outcome),
-                StepProgress::Parked(_) | StepProgress::Woken(..) | StepProgress::Emitted(..) => {
+                StepProgress::Parked(_)
+                | StepProgress::Woken(..)
+                | StepProgress::Noted(..)
+                | StepProgress::Emitted(..) => {
                     panic!("nothing waits here")
                 }
             });
