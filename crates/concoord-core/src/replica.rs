@@ -7,7 +7,7 @@
 //! 2. requests one read index for all new reads;
 //! 3. processes the output of the consensus: persists data, sends messages, applies committed
 //!    entries;
-//! 4. answers the reads whose index is applied;
+//! 4. answers the reads whose index is applied, and the readers of events;
 //! 5. starts a snapshot if a peer, the disk or a client needs one.
 //!
 //! # Components
@@ -239,6 +239,8 @@ impl Replica {
             | Request::Cancel(_)
             | Request::Interface(_)
             | Request::ClassNames
+            | Request::Events(..)
+            | Request::CancelEvents(_)
             | Request::Keys(_)
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
@@ -436,6 +438,7 @@ impl Replica {
     }
 
     fn tick_member(&mut self) {
+        self.requests.end_waits_of_readers(self.base.now());
         if self.base.clock.is_every(CHECK_TICKS) {
             self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);
             self.snapshots.ask_or_skip(self.base.facts(), &mut self.actions);

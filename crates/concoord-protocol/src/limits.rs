@@ -79,6 +79,13 @@ pub const WATCH_CHANGES_MAX: usize = 16_384;
 /// Maximum bytes of such changes.
 pub const WATCH_BYTES_MAX: usize = 4 << 20;
 
+/// Maximum number of open polls for events at one replica, of all clients with the same name. All
+/// operators count as one. A poll takes about 500 bytes, besides its names and its key.
+pub const CLIENT_READERS_MAX: usize = 50_000;
+
+/// Maximum bytes of the values in one answer to a poll, unless it has a single event.
+pub const EVENT_PAGE_BYTES: usize = 256 << 10;
+
 /// Maximum bytes of a fingerprint: the names and versions of the files and packages that must match
 /// on all replicas. It is part of each hello. A worker combines the files and packages beyond this
 /// limit into one digest.

@@ -17,12 +17,14 @@
 
 mod backup;
 mod client;
+mod event_poll;
 mod frame;
 mod hello;
 mod worker;
 
 pub use self::backup::*;
 pub use self::client::*;
+pub use self::event_poll::*;
 pub use self::frame::*;
 pub use self::hello::*;
 pub use self::worker::*;

@@ -62,6 +62,11 @@
 //! writes of a former holder. Semaphores, conditions, elections and read-write locks work in the
 //! same way; see [`Resource`].
 //!
+//! # Read events
+//!
+//! [`Client::events`] returns what an object publishes, each event once and in order, also while
+//! replicas fail.
+//!
 //! # What a call guarantees
 //!
 //! - **It takes effect once.** The client numbers its calls, and repeats a call with its old
@@ -104,6 +109,7 @@
 mod bootstrap;
 mod client;
 mod error;
+mod events;
 mod finding;
 mod names;
 mod origin;
@@ -133,6 +139,7 @@ pub use concoord_protocol::value::{
     Arguments, Exception, ExceptionDetails, FromValue, Instance, InstanceKind, Value, ValueError,
 };
 pub use error::{Attempts, Error};
+pub use events::{Event, EventKeys, EventOptions, Events, EventsError};
 pub use finding::Objects;
 #[doc(hidden)]
 pub use names::message as dns_message;
@@ -152,6 +159,7 @@ pub use crate::names::resolve;
 /// The client without I/O, for the simulation of the core. It is no part of the API.
 #[doc(hidden)]
 pub mod without_io {
+    pub use crate::events::EventReader;
     pub use crate::reply::value;
     pub use crate::route::Dial;
     pub use crate::session::{Ledger, NewCall, ReleasableCall, Reply, Session, Ticket};

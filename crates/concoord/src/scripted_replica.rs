@@ -178,6 +178,8 @@ impl ClientConnection {
                 | Request::Admin(_)
                 | Request::ClassNames
                 | Request::Quotas
+                | Request::Events(..)
+                | Request::CancelEvents(_)
                 | Request::Keys(_)
                 | Request::Backup => {
                     panic!("not part of this script")

@@ -24,6 +24,7 @@
 //! | --- | --- | --- |
 //! | no byte arrives while an answer is due | [`PROBE_DELAY`](link::PROBE_DELAY) | sends a keep-alive |
 //! | the keep-alive is not answered | [`PROBE_TIMEOUT`](link::PROBE_TIMEOUT) | leaves the replica |
+//! | a poll for events is not answered at the end of its wait | [`POLL_TIMEOUT`](link::POLL_TIMEOUT) | leaves the replica |
 //! | the replica reports only that calls wait | [`STUCK_TIMEOUT`](link::STUCK_TIMEOUT) | leaves the replica |
 //! | the replica answers, but opens no session | [`OPEN_TIMEOUT`](link::OPEN_TIMEOUT) | leaves the replica |
 //!
@@ -66,6 +67,7 @@ mod calls;
 mod creation;
 mod ledger;
 mod link;
+mod polls;
 mod release_on_cancel;
 
 use std::collections::VecDeque;
@@ -76,7 +78,7 @@ use bytes::BytesMut;
 use concoord_protocol::call::{Origin, Outcome, SessionId, SessionPassword};
 use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::SESSION_TIMEOUT;
-use concoord_protocol::message::{Request, Status, write_frame};
+use concoord_protocol::message::{EVENTS, Request, Status, write_frame};
 use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::view::ClusterId;
 
@@ -85,6 +87,7 @@ pub use self::calls::NewCall;
 pub use self::creation::Creation;
 pub use self::ledger::{KnownToken, Ledger, Loss};
 use self::link::Link;
+use self::polls::Polls;
 pub use self::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
 use crate::Error;
 use crate::bootstrap::Bootstrap;
@@ -179,6 +182,7 @@ pub struct Session {
     /// The class of the cluster's default object.
     default_class: String,
     queries: Vec<(Ticket, Query)>,
+    polls: Polls,
     /// What calls wait for, as the replica last reported it.
     waiting_reason: Option<String>,
     link: Link,
@@ -239,8 +243,11 @@ impl Session {
         self.route.set_bootstrap_only();
     }
 
-    /// Makes a call.
+    /// Makes a call, or a poll for events.
     pub fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
+        if new_call.method == EVENTS {
+            return self.poll(now, ticket, new_call);
+        }
         if new_call.updates_ledger {
             let begun = self.ledger().begin(ticket, &mut new_call);
             if let Err(error) = begun {
@@ -268,6 +275,7 @@ impl Session {
     /// still run, once.
     pub fn abandon(&mut self, now: Duration, ticket: Ticket) {
         self.queries.retain(|(asked, _)| *asked != ticket);
+        self.abandon_poll(ticket);
         self.ledger().abandon(ticket);
         self.calls.abandon(ticket, self.id.is_some());
         if matches!(self.link, Link::Up(_)) {
@@ -293,9 +301,11 @@ impl Session {
     }
 
     /// Returns when a call or query that was made at `start` times out. For a parked call, the
-    /// timeout only runs while the cluster does not answer: returns `None` while it does.
+    /// timeout only runs while the cluster does not answer: returns `None` while it does. For a
+    /// poll, it starts at the end of the wait.
     fn deadline(&self, ticket: Ticket, start: Duration, timeout: Duration) -> Option<Duration> {
         if !self.calls.is_parked(ticket) {
+            let start = self.polls.end_of(ticket).unwrap_or(start);
             return Some(start.saturating_add(timeout));
         }
         self.no_contact_since.map(|since| since.max(start).saturating_add(timeout))
@@ -397,6 +407,7 @@ impl Session {
 
     fn fail_queued_and_queries(&mut self, error: &Error) {
         self.fail_queued(error);
+        self.fail_polls(error);
         let ended = self.queries.drain(..).map(|(ticket, _)| (ticket, Err(error.clone())));
         self.done.extend(ended);
     }

@@ -2,6 +2,7 @@
 //!
 //! One task owns the session and the socket. Clients and their clones send commands to it.
 
+mod async_events;
 mod async_finding;
 mod async_resource;
 
@@ -25,6 +26,7 @@ use concoord_protocol::call::{IdempotencyKey, Origin, Refusal};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::QuotaStatus;
 
+pub use self::async_events::Events;
 pub use self::async_finding::Objects;
 pub use self::async_resource::{Resource, ResourceGuard};
 use crate::bootstrap::Bootstrap;

@@ -10,7 +10,7 @@ use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::key_filter::KeyFilter;
+pub(crate) use self::key_filter::{KeyFilter, topics_of};
 use super::interface_of;
 use super::page;
 use super::repr;

@@ -61,6 +61,10 @@ impl StoredValue {
         self.0.len()
     }
 
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Returns the value as a result or a change. It shares the bytes.
     pub(crate) fn output(&self) -> Output {
         Output::Encoded(self.0.clone())

@@ -38,7 +38,6 @@ use concoord_protocol::message::Emitted;
 use serde::{Deserialize, Serialize};
 
 use self::event_log::EventLog;
-#[allow(unused_imports, reason = "the readers follow")]
 pub(crate) use self::event_reads::{EventMarks, NoEvents};
 use self::publishers::Publishers;
 use super::records::{Kind, Loading, Saving};

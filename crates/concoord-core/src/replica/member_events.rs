@@ -65,7 +65,7 @@ impl Replica {
         }
         !matches!(
             event,
-            Event::Request(_, Request::Call(_) | Request::KeepAlive(_))
+            Event::Request(_, Request::Call(_) | Request::KeepAlive(_) | Request::Events(..))
                 | Event::Message(
                     _,
                     PeerMessage::Consensus(_)

@@ -12,8 +12,8 @@
 //! 4. So every replica with objects computes the reply. The one that the client is connected to
 //!    sends it.
 //!
-//! Calls that only read do not use the log, see `reads`. The leader expires the sessions of silent
-//! clients, see `session_activity`.
+//! Calls that only read do not use the log, see `reads`. Neither do the readers of events, see
+//! `readers`. The leader expires the sessions of silent clients, see `session_activity`.
 //!
 //! # Retries
 //!
@@ -43,10 +43,12 @@ mod outcomes;
 mod pending;
 mod proposal_queue;
 mod proposing;
+mod readers;
 mod reading;
 mod reads;
 mod replies;
 mod session_activity;
+mod waiting_readers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,8 +64,10 @@ use self::connections::{Connections, OverLimit};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
 pub(crate) use self::proposing::Capacity;
+use self::readers::Readers;
 use self::reads::{ReadKind, Reads};
 use self::session_activity::SessionActivity;
+use self::waiting_readers::ReaderId;
 use crate::format::entry::Command;
 use crate::machine::session::Sessions;
 use crate::raft::Consensus;
@@ -85,6 +89,7 @@ pub(crate) struct Requests {
     /// The connections that wait for parked calls.
     parked: BTreeMap<CallId, ConnectionId>,
     reads: Reads,
+    readers: Readers,
     activity: SessionActivity,
     /// The last leader that the requests were submitted to, and its term.
     leader: Option<(ReplicaId, u64)>,
@@ -136,6 +141,10 @@ impl Requests {
                 actions.answer(connection, class_names(facts.machine));
                 Ok(())
             }
+            Request::Events(number, poll) => {
+                return self.poll(ReaderId(connection, number), poll, facts.now(), actions);
+            }
+            Request::CancelEvents(number) => return self.cancel_poll(ReaderId(connection, number)),
             // The replica or the server has answered these.
             Request::Status | Request::Quotas | Request::Admin(_) | Request::Keys(_) => Ok(()),
         };
@@ -342,6 +351,7 @@ impl Requests {
             self.parked.retain(|_, parked| *parked != connection);
         }
         self.reads.disconnected(connection);
+        self.readers.disconnected(connection);
         self.activity.disconnected(connection);
         // While there is no quorum the queue stays, but clients may connect and disconnect all the
         // time.

@@ -39,7 +39,8 @@ impl Replica {
     }
 
     fn advance(&mut self) {
-        // Repeat if there is a new leader: all requests are then queued again.
+        // Repeat if readers of events have queued requests, or if there is a new leader: all requests
+        // are then queued again.
         loop {
             let has_capacity = !self.health.is_worker_full(self.base.facts())
                 && !self.snapshots.is_full()
@@ -74,6 +75,9 @@ impl Replica {
             // A backup is a read, too: it must contain all entries up to now.
             for connection in requests.run_confirmed_reads(applied, &mut base.machine, actions) {
                 self.snapshots.request_backup(connection, applied);
+            }
+            if self.requests.serve_readers(applied, self.base.facts(), &mut self.actions) {
+                continue;
             }
             if !self.requests.follow_leader(self.base.facts(), &mut self.actions) {
                 break;

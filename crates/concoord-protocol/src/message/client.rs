@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::interface::Interface;
-use crate::message::{SnapshotHeader, SnapshotMetadata};
+use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
 use crate::quota::QuotaStatus;
 use crate::view::{Member, ReplicaId, View};
 
@@ -57,6 +57,11 @@ pub enum Request {
     /// Return the quotas and the usage. [`Answer::Quotas`] follows. A replica of release 2.0 closes
     /// the connection.
     Quotas,
+    /// Return the next events of an object. No other open poll of the connection may have this number.
+    /// [`Answer::Events`] follows. A replica of release 2.0 closes the connection.
+    Events(u64, EventPoll),
+    /// No reader waits for the poll with this number any more. It may still be answered.
+    CancelEvents(u64),
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -187,6 +192,8 @@ pub enum Answer {
     ClassNames(Vec<String>),
     /// The quotas and the usage; `None` if the cluster has no quotas.
     Quotas(Option<QuotaStatus>),
+    /// The answer to the poll with this number: a [page](super::answered_poll), or an error.
+    Events(u64, Outcome),
 }
 
 /// The status of a replica and its cluster.

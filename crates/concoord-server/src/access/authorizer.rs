@@ -7,7 +7,7 @@ use concoord_protocol::call::{
     Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
 };
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
-use concoord_protocol::message::{AdminResponse, Answer, Request};
+use concoord_protocol::message::{AdminResponse, Answer, EVENTS, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
 
@@ -105,9 +105,11 @@ impl Authorizer {
         match request {
             Request::Open
             | Request::Interface(_)
+            | Request::CancelEvents(_)
             | Request::ClassNames
             | Request::Status
             | Request::Quotas => Ok(()),
+            Request::Events(_, poll) => self.check_right(Right::Read, &poll.object, EVENTS),
             Request::Call(call) => {
                 self.check_session(call.session)?;
                 self.check_call(call)
@@ -196,6 +198,9 @@ impl Denial {
             (_, Request::Call(call)) => {
                 let outcome = Outcome::Refused(Refusal::Denied(text));
                 Some(Answer::Reply { sequence: call.sequence, outcome })
+            }
+            (_, Request::Events(number, _)) => {
+                Some(Answer::Events(*number, Outcome::Refused(Refusal::Denied(text))))
             }
             _ => Some(Answer::Admin(AdminResponse::Refused(text))),
         }

@@ -8,7 +8,7 @@ use concoord_protocol::message::{Answer, Welcome};
 use concoord_protocol::version::Versions;
 
 use super::link::{Connection, Link};
-use super::{Query, Reply, Session};
+use super::{Query, Reply, Session, Ticket};
 use crate::Error;
 
 impl Session {
@@ -46,6 +46,7 @@ impl Session {
                     self.disconnect(now);
                 } else {
                     self.resume(now, address, replica, leader);
+                    self.resend_polls(now, version);
                 }
             }
             Welcome::Peer { .. }
@@ -135,6 +136,7 @@ impl Session {
             Answer::Quotas(status) => {
                 self.answer_queries(Query::Quotas, &Ok(Reply::Quotas(status.map(Box::new))));
             }
+            Answer::Events(number, outcome) => self.poll_answered(now, Ticket(number), outcome),
             Answer::Waiting(why) => self.replica_waits(now, why),
             Answer::Members(members) => self.route.set_members(members),
             Answer::Leader(leader) => {
@@ -176,6 +178,7 @@ impl Session {
             connection.reset_probe_delay();
         }
         self.route.call_answered();
+        self.polls.progressed(now);
         self.confirmed(now, at);
     }
 

@@ -47,7 +47,11 @@ pub(super) const STUCK_TIMEOUT: Duration = Duration::from_millis(400);
 /// It doubles like [`PROBE_TIMEOUT`].
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often [`PROBE_TIMEOUT`], [`STUCK_TIMEOUT`] and [`OPEN_TIMEOUT`] double at most.
+/// How long a poll for events may stay unanswered after its wait before the session leaves the
+/// replica. It doubles like [`PROBE_TIMEOUT`].
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often these timeouts double at most.
 const DOUBLINGS_MAX: u32 = 2;
 
 /// A client that has left a silent leader returns to it after this time, if a follower still reports
@@ -193,11 +197,12 @@ impl Session {
         dial
     }
 
-    /// Whether a connection is needed: for calls or queries, or to keep a session alive that may
+    /// Whether a connection is needed: for calls, queries or polls, or to keep a session alive that may
     /// not have expired.
     fn needs_connection(&self, now: Duration) -> bool {
         self.calls.need_connection()
             || !self.queries.is_empty()
+            || !self.polls.is_empty()
             || (self.id.is_some() && now < self.disconnected_at + self.timeout)
     }
 
@@ -377,7 +382,9 @@ impl Session {
             let is_greeting = matches!(self.link, Link::Handshake { .. });
             let bytes_max = if is_greeting { HELLO_BYTES_MAX } else { FRAME_BYTES_MAX };
             let step = match take_frame(bytes, bytes_max) {
-                Ok(None) => break,
+                Ok(None) if bytes.is_empty() => break,
+                // The answers to polls wait behind a large one.
+                Ok(None) => return self.polls.progressed(now),
                 Ok(Some(frame)) if is_greeting => {
                     read_message(&frame).map(|welcome| self.welcome(now, welcome))
                 }
@@ -461,13 +468,15 @@ impl Session {
 
     /// Returns when to leave the replica if it answers nothing more, and why.
     fn leave_at(&self, connection: &Connection) -> Option<(Duration, &str)> {
-        let stuck_since = connection.answer_due_since.and(connection.stuck_since);
+        let is_waiting = connection.answer_due_since.is_some() || !self.polls.is_empty();
+        let stuck_since = connection.stuck_since.filter(|_| is_waiting);
         let waiting_reason = self.waiting_reason.as_deref().unwrap_or_default();
         let backoff = 1 << self.failed_replicas.min(DOUBLINGS_MAX);
         [
             (connection.probed_at, PROBE_TIMEOUT, "it accepts requests but does not answer"),
             (stuck_since, STUCK_TIMEOUT, waiting_reason),
             (connection.opening_since, OPEN_TIMEOUT, "it answers, but opens no session"),
+            (self.polls.answer_due_at(), POLL_TIMEOUT, "it does not answer a reader of events"),
         ]
         .into_iter()
         .filter_map(|(since, timeout, why)| Some((since? + timeout * backoff, why)))

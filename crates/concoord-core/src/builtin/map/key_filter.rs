@@ -32,6 +32,15 @@ impl KeyFilter {
         }))
     }
 
+    /// Returns bytes under which [`topics_of`] finds this filter among many.
+    pub(crate) fn topic(self) -> Vec<u8> {
+        match &self {
+            Self::Key(id) => [b"k", id.bytes()].concat(),
+            Self::Text(prefix) => [b"t", prefix.as_bytes()].concat(),
+            Self::Bytes(prefix) => [b"b", &prefix[..]].concat(),
+        }
+    }
+
     /// Whether an encoded change has such a key. That is its second item.
     pub(crate) fn matches(&self, change: &[u8]) -> bool {
         let Some(Ok(key)) = encoded_item(change, 1).map(Value::decode) else { return false };
@@ -43,6 +52,21 @@ impl KeyFilter {
             (Self::Bytes(prefix), Value::Bytes(key)) => key.starts_with(prefix),
             (Self::Text(_) | Self::Bytes(_), _) => false,
         }
+    }
+}
+
+/// Returns the topics of an encoded change. That of each filter that matches is a prefix of one.
+pub(crate) fn topics_of(change: &[u8]) -> Vec<Vec<u8>> {
+    let Some(Ok(key)) = encoded_item(change, 1).map(Value::decode) else { return vec![vec![]] };
+    let exact = id(&key).map(|id| KeyFilter::Key(id).topic()).unwrap_or_default();
+    let plain = if let Value::Instance(instance) = &key { instance.plain() } else { None };
+    let key = plain.unwrap_or(key);
+    if let Value::Str(text) = key {
+        vec![exact, KeyFilter::Text(text).topic()]
+    } else if let Value::Bytes(bytes) = key {
+        vec![exact, KeyFilter::Bytes(bytes).topic()]
+    } else {
+        vec![exact]
     }
 }
 

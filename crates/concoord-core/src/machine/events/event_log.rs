@@ -131,11 +131,16 @@ impl EventLog {
         positions.filter_map(|position| Some((*position, &self.events.get(position)?.1)))
     }
 
-    /// Returns the object of each position after that one; `None` unless each has an event here.
-    pub(super) fn objects_after(&self, after: u64) -> Option<impl Iterator<Item = &ObjectName>> {
+    /// Returns the events after a position; `None` unless exactly `others` positions have none here.
+    pub(super) fn after(
+        &self,
+        after: u64,
+        others: usize,
+    ) -> Option<impl Iterator<Item = (&ObjectName, &[u8])>> {
         let count = self.last().checked_sub(after)?;
         let events = self.events.range(after + 1..);
-        (events.clone().count() as u64 == count).then(|| events.map(|(_, (object, _))| &**object))
+        let is_complete = (events.clone().count() + others) as u64 == count;
+        is_complete.then(|| events.map(|(_, (object, value))| (&**object, &value[..])))
     }
 }
 

@@ -1,5 +1,4 @@
 //! What the readers of events ask the state machine. None of it changes the state.
-#![allow(dead_code, reason = "the readers follow")]
 
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::events::{Event, EventFilter, EventPage};
@@ -31,6 +30,14 @@ pub(crate) enum NoEvents {
 /// publishing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventMarks([u64; 2]);
+
+impl EventMarks {
+    /// Returns the cursor at these marks, for a hosted object or another one.
+    pub(crate) const fn cursor(self, is_hosted: bool) -> u64 {
+        let Self([hosted, built_in]) = self;
+        if is_hosted { hosted } else { built_in }
+    }
+}
 
 /// Where the events of an object are.
 struct Source<'a> {
@@ -103,16 +110,19 @@ impl Machine {
         EventMarks([self.state.events.hosted.last(), self.state.events.built_in.last()])
     }
 
-    /// Returns the present class and the name of the object of each event after these marks; `None`
-    /// if any object may be concerned.
-    pub(crate) fn objects_with_events(
+    /// Returns the present class, the name of the object and the value of each event after these marks.
+    /// An object that has begun to publish has no value. Returns `None` if any object may be concerned.
+    pub(crate) fn events_after(
         &self,
         EventMarks([hosted, built_in]): EventMarks,
-    ) -> Option<impl Iterator<Item = (&str, &str)>> {
+    ) -> Option<impl Iterator<Item = (&str, &str, Option<&[u8]>)>> {
         let events = &self.state.events;
-        let objects = events.hosted.objects_after(hosted)?;
-        let objects = objects.chain(events.built_in.objects_after(built_in)?);
-        Some(objects.map(|object| (self.state.catalog.resolve(&object.class), &*object.name)))
+        let begun = events.publishers.begun_after(built_in);
+        let all = events.hosted.after(hosted, 0)?;
+        let all = all.chain(events.built_in.after(built_in, begun.clone().count())?);
+        let all = all.map(|(object, value)| (object, Some(value)));
+        let all = all.chain(begun.map(|object| (object, None)));
+        Some(all.map(|(it, value)| (self.state.catalog.resolve(&it.class), &*it.name, value)))
     }
 
     fn source(&self, object: &ObjectName, filter: &EventFilter) -> Result<Source<'_>, NoEvents> {

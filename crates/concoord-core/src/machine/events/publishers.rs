@@ -32,6 +32,11 @@ impl Publishers {
         self.since.get(object).copied()
     }
 
+    /// Returns the objects that have begun to publish after a position.
+    pub(super) fn begun_after(&self, position: u64) -> impl Iterator<Item = &ObjectName> + Clone {
+        self.oldest_first.range(position + 1..).map(|(_, object)| &**object)
+    }
+
     pub(super) fn add(&mut self, object: Arc<ObjectName>, since: u64) {
         self.since.insert(Arc::clone(&object), since);
         self.oldest_first.insert(since, object);

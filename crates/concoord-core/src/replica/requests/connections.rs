@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use concoord_protocol::call::{Call, ConnectionId, Origin};
 use concoord_protocol::limits::{
-    CLIENT_CALL_BYTES_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX, CONNECTION_SESSIONS_MAX,
-    METHOD_BYTES_MAX, SESSION_PARKED_MAX,
+    CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
+    CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_PARKED_MAX,
 };
 
 use super::replies::Replies;
@@ -18,6 +18,8 @@ pub(super) struct Connections {
     open: BTreeMap<ConnectionId, ClientConnection>,
     /// Bytes of the arguments of open calls, for each [`Origin::client_name`].
     client_bytes: BTreeMap<String, usize>,
+    /// Open polls for events, by the same names. All operators share `None`.
+    client_readers: BTreeMap<Option<String>, usize>,
 }
 
 #[derive(Default)]
@@ -30,6 +32,8 @@ struct ClientConnection {
     bytes: usize,
     /// Parked calls.
     parked: usize,
+    /// Open polls for events.
+    readers: usize,
     /// Sessions that the client has requested so far.
     sessions: usize,
     replies: Replies,
@@ -56,6 +60,9 @@ impl Connections {
         if let Some(total) = connection.total_in(&mut self.client_bytes) {
             *total -= connection.bytes;
         }
+        if let Some(total) = self.client_readers.get_mut(&connection.origin.client_name) {
+            *total -= connection.readers;
+        }
         connection.parked > 0
     }
 
@@ -64,7 +71,7 @@ impl Connections {
     }
 
     pub(super) fn with_open_calls(&self) -> impl Iterator<Item = ConnectionId> {
-        self.open.iter().filter(|(_, connection)| connection.calls > 0).map(|(id, _)| *id)
+        self.open.iter().filter(|(_, it)| it.calls + it.readers > 0).map(|(id, _)| *id)
     }
 
     pub(super) fn origin(&self, id: ConnectionId) -> Origin {
@@ -117,6 +124,27 @@ impl Connections {
         let connection = self.open.entry(id).or_default();
         connection.sessions += 1;
         (connection.sessions <= CONNECTION_SESSIONS_MAX).then_some(()).ok_or(OverLimit)
+    }
+
+    /// Counts a poll for events. Returns false if the client has too many.
+    pub(super) fn add_reader(&mut self, id: ConnectionId) -> bool {
+        let connection = self.open.entry(id).or_default();
+        let total = self.client_readers.entry(connection.origin.client_name.clone()).or_default();
+        if *total >= CLIENT_READERS_MAX {
+            return false;
+        }
+        *total += 1;
+        connection.readers += 1;
+        true
+    }
+
+    pub(super) fn remove_reader(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.open.get_mut(&id)
+            && let Some(total) = self.client_readers.get_mut(&connection.origin.client_name)
+        {
+            *total -= 1;
+            connection.readers -= 1;
+        }
     }
 
     /// Counts a parked call.

@@ -6,6 +6,7 @@ use concoord_protocol::message::Answer;
 use super::Requests;
 use super::reads::{Read, ReadKind};
 use super::replies::Replies;
+use super::waiting_readers::ReaderId;
 use crate::machine::Machine;
 use crate::replica::base::{Actions, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
@@ -68,6 +69,9 @@ impl Requests {
                         actions.answer(connection, answer);
                     }
                     ReadKind::Backup => backups.push(connection),
+                    ReadKind::Events(number) => {
+                        self.readers.confirmed(ReaderId(connection, number), applied, machine);
+                    }
                 }
             }
         }
@@ -123,6 +127,7 @@ impl Requests {
         if let Some(replies) = self.connections.replies(connection) {
             replies.drained(connection, actions);
         }
+        self.readers.drained(connection);
         self.run_waiting_reads(connection, machine, actions);
     }
 

@@ -66,6 +66,8 @@ pub(super) enum ReadKind {
     /// Asks whether the session is open.
     KeepAlive(SessionId),
     Backup,
+    /// The poll for events with this number.
+    Events(u64),
 }
 
 impl ReadKind {
@@ -74,7 +76,7 @@ impl ReadKind {
         match self {
             Self::Call(call) => Some(call.session),
             Self::KeepAlive(session) => Some(*session),
-            Self::Backup => None,
+            Self::Backup | Self::Events(_) => None,
         }
     }
 }

@@ -64,8 +64,33 @@ impl Replies {
             self.waiting.push_back((sequence, outcome));
             return;
         }
-        self.unread += outcome.size();
-        actions.push(Action::Answer(connection, Answer::Reply { sequence, outcome }));
+        self.push(connection, outcome.size(), Answer::Reply { sequence, outcome }, actions);
+    }
+
+    /// Sends the answer to a poll. While the window [is full](Self::is_full), polls wait instead.
+    pub(super) fn send_events(
+        &mut self,
+        connection: ConnectionId,
+        number: u64,
+        outcome: Outcome,
+        actions: &mut Actions,
+    ) {
+        self.push(connection, outcome.size(), Answer::Events(number, outcome), actions);
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    fn push(
+        &mut self,
+        connection: ConnectionId,
+        bytes: usize,
+        answer: Answer,
+        actions: &mut Actions,
+    ) {
+        self.unread += bytes;
+        actions.answer(connection, answer);
         if self.unread >= UNREAD_REPLY_BYTES {
             // The server reports when the client has read everything.
             self.is_full = true;

@@ -7,6 +7,7 @@ mod expiry_tests;
 mod ledger_tests;
 mod look_up_tests;
 mod parked_call_tests;
+mod poll_tests;
 mod queue_item_tests;
 mod replica_choice_tests;
 mod role_tests;
@@ -66,6 +67,8 @@ fn calls(requests: &[Request]) -> Vec<(u64, u64)> {
         Request::Open
         | Request::ClassNames
         | Request::Quotas
+        | Request::Events(..)
+        | Request::CancelEvents(_)
         | Request::Keys(_)
         | Request::KeepAlive(_)
         | Request::Acknowledge { .. }

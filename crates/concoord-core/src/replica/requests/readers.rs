@@ -1,0 +1,317 @@
+//! The readers of events: answers their polls, and lets them wait.
+//!
+//! A poll asks for the events of an object after a cursor. It uses no log entry and no session, and
+//! the replica forgets the reader with its answer. So a slow reader costs nothing.
+//!
+//! # Steps
+//!
+//! ```text
+//! poll ─▶ due ─ events, or they are lost ─▶ answer
+//!        ▲ │ ├─ none yet ─────────────────▶ waiting ─ an event, or the end of the wait ─┐
+//!        │ │ ├─ the state may be too old ─▶ read index ─▶ the worker catches up ────────┤
+//!        │ │ └─ the object is not on ─────▶ `Command::Publish`, waiting ────────────────┤
+//!        │ └─ the client does not read ───▶ blocked ─ `Drained` ────────────────────────┤
+//!        └──────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! 1. Events are committed and equal on all replicas. So a replica sends those that it has at once,
+//!    however far it lags.
+//! 2. Any other answer might be wrong on an old state: the first cursor of a reader, "no events",
+//!    or "there is no such position". So it follows a read index (`reads`). A replica that is cut off
+//!    gets none, and its readers move on.
+//! 3. Each turn wakes the readers whose object and key have a new event (`waiting_readers`). Those
+//!    with the same poll share the bytes of the answer.
+//!
+//! # Invariants
+//!
+//! - A reader is in exactly one of the places above.
+//! - The cursor of a reader passes no event that it wants and has not got.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use concoord_protocol::call::{ConnectionId, ObjectName, Outcome, Refusal};
+use concoord_protocol::events::{EventFilter, EventPage};
+use concoord_protocol::limits::{CLIENT_READERS_MAX, EVENT_PAGE_BYTES, NAME_BYTES_MAX};
+use concoord_protocol::message::{
+    Answer, EVENTS, EVENTS_LOST, EventPoll, POLL_KEY_BYTES_MAX, answered_poll, failed_poll,
+};
+use concoord_protocol::value::Exception;
+use concoord_protocol::version::Version;
+
+use super::Requests;
+use super::reads::ReadKind;
+use super::waiting_readers::{ReaderId, WaitingReaders};
+use crate::format::entry::Command;
+use crate::machine::Machine;
+use crate::machine::events::NoEvents;
+use crate::replica::base::{Actions, Facts};
+use crate::replica::events::Action;
+
+/// Maximum different searches of one turn. Further readers wait for the next one, so that calls run
+/// in between.
+const SEARCHES_MAX: usize = 512;
+
+/// Time after which a replica proposes [`Command::Publish`] again: the proposal may be lost.
+const PUBLISH_DELAY: Duration = Duration::from_millis(400);
+
+/// Queued commands from which on it does not, since nothing else limits these.
+const QUEUED_MAX: usize = 4096;
+
+const EXCEPTIONS: &str = "concoord.exception";
+
+#[derive(Default)]
+pub(super) struct Readers {
+    all: BTreeMap<ReaderId, Reader>,
+    /// The readers to serve in this turn. Like the next two, it may name some that have disconnected.
+    due: VecDeque<ReaderId>,
+    /// Those that wait until the worker has finished the entry with this index.
+    behind_worker: VecDeque<(u64, ReaderId)>,
+    /// Those that wait until their connection has room.
+    blocked: BTreeMap<ConnectionId, Vec<ReaderId>>,
+    waiting: WaitingReaders,
+    /// When each object was last proposed to publish, within [`PUBLISH_DELAY`].
+    proposed_at: BTreeMap<ObjectName, Duration>,
+}
+
+struct Reader {
+    poll: EventPoll,
+    /// The end of its wait.
+    until: Duration,
+    /// Whether a read index has shown that the state is recent enough for any answer.
+    is_confirmed: bool,
+}
+
+/// What a replica does with a reader.
+enum Decision {
+    Answer(Outcome),
+    /// It has all events up to this cursor.
+    Wait(u64),
+    Confirm,
+    Publish,
+}
+
+/// The results of the searches of one turn.
+type Searches = BTreeMap<(ObjectName, EventFilter, u64), Result<Found, NoEvents>>;
+
+struct Found {
+    page: Outcome,
+    /// The cursor, if there is no event up to the end.
+    end: Option<u64>,
+}
+
+impl Readers {
+    /// These readers no longer wait. Each has all events up to its cursor here.
+    fn resume(&mut self, readers: impl IntoIterator<Item = (ReaderId, u64)>) {
+        for (id, cursor) in readers {
+            let poll = &mut self.all.get_mut(&id).expect("a reader that waits is open").poll;
+            poll.after = poll.after.map(|after| after.max(cursor));
+            self.due.push_back(id);
+        }
+    }
+
+    /// The read index of a reader is applied.
+    pub(super) fn confirmed(&mut self, id: ReaderId, applied: u64, machine: &Machine) {
+        let Some(reader) = self.all.get_mut(&id) else { return };
+        reader.is_confirmed = true;
+        // A slow method must not delay the end of a wait, or the client would leave this replica.
+        let EventPoll { object, after, filter, wait_ms } = &reader.poll;
+        let has_cursor = machine.event_cursor(object, filter).is_ok_and(|end| *after <= Some(end));
+        let may_lag = *wait_ms > 0 && after.is_some() && has_cursor;
+        if !may_lag && machine.class(&object.class).is_some_and(|class| class.is_hosted()) {
+            self.behind_worker.push_back((applied, id));
+        } else {
+            self.due.push_back(id);
+        }
+    }
+
+    pub(super) fn drained(&mut self, connection: ConnectionId) {
+        self.due.extend(self.blocked.remove(&connection).into_iter().flatten());
+    }
+
+    pub(super) fn disconnected(&mut self, connection: ConnectionId) {
+        let of_connection = ReaderId(connection, 0)..=ReaderId(connection, u64::MAX);
+        for (id, _) in self.all.extract_if(of_connection, |_, _| true) {
+            self.waiting.remove(id);
+        }
+        self.blocked.remove(&connection);
+        // A worker may stand still while clients come and go.
+        if self.behind_worker.len() > 2 * self.all.len() {
+            self.behind_worker.retain(|(_, id)| self.all.contains_key(id));
+        }
+    }
+}
+
+impl Requests {
+    /// Takes a poll. The turn serves it.
+    pub(super) fn poll(&mut self, id: ReaderId, poll: EventPoll, now: Duration, to: &mut Actions) {
+        let ReaderId(connection, number) = id;
+        if self.readers.all.contains_key(&id) {
+            return to.push(Action::Disconnect(connection));
+        }
+        if let Some(outcome) = refusal(&poll) {
+            return to.answer(connection, Answer::Events(number, outcome));
+        }
+        if !self.connections.add_reader(connection) {
+            let words = format!(
+                "a replica serves at most {CLIENT_READERS_MAX} readers of events for the clients \
+                 with one name: close some, or use tokens with other names"
+            );
+            let outcome = failed_poll(Exception::of(EXCEPTIONS, "RefusedError", words));
+            return to.answer(connection, Answer::Events(number, outcome));
+        }
+        let until = now + poll.wait();
+        self.readers.all.insert(id, Reader { poll, until, is_confirmed: false });
+        self.readers.due.push_back(id);
+    }
+
+    /// The client no longer wants the answer to a poll. Unless that waits, it ends soon anyway.
+    pub(super) fn cancel_poll(&mut self, id: ReaderId) {
+        if self.readers.waiting.remove(id).is_some() {
+            self.end_poll(id);
+        } else if let Some(reader) = self.readers.all.get_mut(&id) {
+            reader.until = Duration::ZERO;
+        }
+    }
+
+    /// Ends the waits whose time is over.
+    pub(crate) fn end_waits_of_readers(&mut self, now: Duration) {
+        let ended = self.readers.waiting.take_ended(now);
+        self.readers.resume(ended);
+        self.readers.proposed_at.retain(|_, at| now < *at + PUBLISH_DELAY);
+    }
+
+    fn end_poll(&mut self, id: ReaderId) {
+        self.readers.all.remove(&id);
+        self.connections.remove_reader(id.0);
+    }
+
+    /// Serves the readers that are new, or for which something has happened. Returns whether that has
+    /// queued reads or commands.
+    pub(crate) fn serve_readers(
+        &mut self,
+        applied: u64,
+        facts: Facts<'_>,
+        to: &mut Actions,
+    ) -> bool {
+        if self.readers.all.is_empty() {
+            self.readers.due.clear();
+            return false;
+        }
+        let (machine, now) = (facts.machine, facts.now());
+        let woken = self.readers.waiting.take_woken(machine);
+        self.readers.resume(woken);
+        let Readers { due, behind_worker, .. } = &mut self.readers;
+        let finished = machine.steps().finished(applied);
+        let count = behind_worker.partition_point(|(index, _)| *index <= finished);
+        due.extend(behind_worker.drain(..count).map(|(_, id)| id));
+
+        let (mut searches, mut has_queued) = (Searches::new(), false);
+        while searches.len() < SEARCHES_MAX
+            && let Some(id @ ReaderId(connection, number)) = self.readers.due.pop_front()
+        {
+            let Readers { all, blocked, waiting, proposed_at, .. } = &mut self.readers;
+            let (Some(reader), Some(replies)) =
+                (all.get_mut(&id), self.connections.replies(connection))
+            else {
+                continue;
+            };
+            if replies.is_full() {
+                blocked.entry(connection).or_default().push(id);
+                continue;
+            }
+            match reader.decide(machine, now, &mut searches) {
+                Decision::Answer(outcome) => {
+                    replies.send_events(connection, number, outcome, to);
+                    self.end_poll(id);
+                }
+                Decision::Wait(cursor) => {
+                    // The answer at the end of the wait needs a read index of that time.
+                    (reader.poll.after, reader.is_confirmed) = (Some(cursor), false);
+                    waiting.add(id, &reader.poll, reader.until, machine);
+                }
+                Decision::Confirm => {
+                    self.reads.push(connection, ReadKind::Events(number));
+                    has_queued = true;
+                }
+                Decision::Publish => {
+                    let object = &reader.poll.object;
+                    if !proposed_at.contains_key(object) && self.queue.len() < QUEUED_MAX {
+                        proposed_at.insert(object.clone(), now);
+                        self.queue.push(Command::Publish(object.clone()));
+                        has_queued = true;
+                    }
+                    waiting.add(id, &reader.poll, now + PUBLISH_DELAY, machine);
+                }
+            }
+        }
+        has_queued
+    }
+}
+
+impl Reader {
+    fn decide(&self, machine: &Machine, now: Duration, searches: &mut Searches) -> Decision {
+        let EventPoll { object, after, filter, .. } = &self.poll;
+        let Some(after) = *after else {
+            return match machine.event_cursor(object, filter) {
+                _ if !self.is_confirmed => Decision::Confirm,
+                Ok(cursor) => {
+                    Decision::Answer(answered_poll(&EventPage { events: vec![], cursor }, false))
+                }
+                Err(NoEvents::NotPublishing) => Decision::Publish,
+                Err(why) => Decision::Answer(failure(&why, object, machine)),
+            };
+        };
+        let search = searches.entry((object.clone(), filter.clone(), after));
+        match search.or_insert_with(|| find(&self.poll, after, machine)) {
+            Ok(Found { end: Some(cursor), .. }) if now < self.until => Decision::Wait(*cursor),
+            Ok(Found { page, end }) if end.is_none() || self.is_confirmed => {
+                Decision::Answer(page.clone())
+            }
+            Err(why) if self.is_confirmed || *why == NoEvents::Lost => {
+                Decision::Answer(failure(why, object, machine))
+            }
+            Ok(_) | Err(_) => Decision::Confirm,
+        }
+    }
+}
+
+fn find(poll: &EventPoll, after: u64, machine: &Machine) -> Result<Found, NoEvents> {
+    let page = machine.read_events(&poll.object, &poll.filter, after, EVENT_PAGE_BYTES)?;
+    let has_more = page.cursor < machine.event_cursor(&poll.object, &poll.filter)?;
+    let end = (page.events.is_empty() && !has_more).then_some(page.cursor);
+    Ok(Found { page: answered_poll(&page, has_more), end })
+}
+
+/// Returns the answer to a poll that is invalid, whatever the state.
+fn refusal(EventPoll { object, filter, .. }: &EventPoll) -> Option<Outcome> {
+    if object.class.len().max(object.name.len()) > NAME_BYTES_MAX {
+        let words = format!("the name of an object has at most {NAME_BYTES_MAX} bytes");
+        return Some(Outcome::Refused(Refusal::NoSuchObject(words)));
+    }
+    let (EventFilter::Key(key) | EventFilter::Prefix(key)) = filter else { return None };
+    let (bytes, max) = (key.len() as u64, POLL_KEY_BYTES_MAX as u64);
+    (bytes > max).then_some(Outcome::Refused(Refusal::TooLarge { bytes, max }))
+}
+
+fn failure(why: &NoEvents, object: &ObjectName, machine: &Machine) -> Outcome {
+    let lost = |reason: &str| {
+        let class = machine.class(&object.class).map_or("", |class| class.name());
+        let object = ObjectName { class: class.into(), name: object.name.clone() };
+        let words = format!(
+            "events of {object} may be missing, since {reason}: start a reader without a \
+             position, and then read the object again"
+        );
+        failed_poll(Exception::of(EXCEPTIONS, EVENTS_LOST, words))
+    };
+    match why {
+        _ if machine.state().view.version < Version::V2 => {
+            Outcome::Refused(Refusal::NoSuchMethod { class: String::new(), method: EVENTS.into() })
+        }
+        NoEvents::Lost => lost("the cluster no longer has all events after this position"),
+        NoEvents::Ahead => lost("the cluster has never had this position"),
+        NoEvents::NotPublishing => lost("the object was removed, or has not published all along"),
+        NoEvents::UnknownClass(refusal) => Outcome::Refused(refusal.clone()),
+        NoEvents::Invalid(exception) => failed_poll(exception.clone()),
+    }
+}

@@ -1,0 +1,166 @@
+//! The readers that wait for an event, by what they wait for.
+//!
+//! An event wakes only the readers that want it, so the others have missed nothing up to the marks of
+//! the last check. Their cursors move there when their wait ends. Otherwise the events of busy
+//! objects could push those cursors out of the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::call::ConnectionId;
+use concoord_protocol::message::EventPoll;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::builtin::map::{KeyFilter, topics_of};
+use crate::machine::events::EventMarks;
+use crate::machine::{Catalog, Machine};
+
+/// A connection, and the client's number of the poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReaderId(pub(super) ConnectionId, pub(super) u64);
+
+/// The readers of one object, by their [topic](KeyFilter::topic). It is empty for all events.
+type Topics = BTreeMap<Vec<u8>, BTreeSet<ReaderId>>;
+
+#[derive(Default)]
+pub(super) struct WaitingReaders {
+    waits: BTreeMap<ReaderId, Wait>,
+    /// By the hash of the object's name. A collision only wakes readers in vain.
+    objects: BTreeMap<u64, Topics>,
+    ends: BTreeSet<(Duration, ReaderId)>,
+    /// The last events that were checked, and the names of the classes at that time.
+    marks: EventMarks,
+    catalog: Option<Arc<Catalog>>,
+}
+
+struct Wait {
+    object: u64,
+    topic: Vec<u8>,
+    is_hosted: bool,
+    until: Duration,
+}
+
+impl WaitingReaders {
+    /// Adds a reader that has all present events. [`Self::take_woken`] must have seen this state.
+    pub(super) fn add(
+        &mut self,
+        id: ReaderId,
+        poll: &EventPoll,
+        until: Duration,
+        machine: &Machine,
+    ) {
+        debug_assert_eq!(self.marks, machine.event_marks());
+        let class = machine.class(&poll.object.class).expect("the machine has checked the poll");
+        let object = hash(class.name(), &poll.object.name);
+        let topic = KeyFilter::of(&poll.filter).ok().flatten().map(KeyFilter::topic);
+        let topic = topic.unwrap_or_default();
+        self.objects.entry(object).or_default().entry(topic.clone()).or_default().insert(id);
+        self.ends.insert((until, id));
+        self.waits.insert(id, Wait { object, topic, is_hosted: class.is_hosted(), until });
+    }
+
+    /// Ends the wait of a reader. Returns its new cursor; `None` if it does not wait.
+    pub(super) fn remove(&mut self, id: ReaderId) -> Option<u64> {
+        let Wait { object, topic, is_hosted, until } = self.waits.remove(&id)?;
+        self.ends.remove(&(until, id));
+        let topics = self.objects.get_mut(&object).expect("each reader is listed");
+        let readers = topics.get_mut(&topic).expect("each reader is listed");
+        readers.remove(&id);
+        if readers.is_empty() {
+            topics.remove(&topic);
+        }
+        if topics.is_empty() {
+            self.objects.remove(&object);
+        }
+        Some(self.marks.cursor(is_hosted))
+    }
+
+    /// Removes the readers whose time is over, and returns them with their cursors.
+    pub(super) fn take_ended(&mut self, now: Duration) -> Vec<(ReaderId, u64)> {
+        let ended = self.ends.iter().take_while(|(until, _)| *until <= now);
+        self.remove_all(ended.map(|(_, id)| *id).collect())
+    }
+
+    /// Removes the readers that may want one of the events since the last call, and returns them with
+    /// their cursors.
+    pub(super) fn take_woken(&mut self, machine: &Machine) -> Vec<(ReaderId, u64)> {
+        let has_same_classes =
+            self.catalog.as_ref().is_some_and(|it| Arc::ptr_eq(it, machine.catalog()));
+        let marks = machine.event_marks();
+        if has_same_classes && marks == self.marks {
+            return Vec::new();
+        }
+        let concerned =
+            (has_same_classes && !self.waits.is_empty()).then(|| self.concerned(machine));
+        let woken = concerned.flatten().unwrap_or_else(|| self.waits.keys().copied().collect());
+        let woken = self.remove_all(woken);
+        (self.marks, self.catalog) = (marks, Some(Arc::clone(machine.catalog())));
+        woken
+    }
+
+    /// Returns the readers of the events after the marks; `None` if that may be any.
+    fn concerned(&self, machine: &Machine) -> Option<Vec<ReaderId>> {
+        // Many events may have the same readers.
+        let mut found = BTreeMap::<(u64, &[u8]), &BTreeSet<ReaderId>>::new();
+        for (class, name, change) in machine.events_after(self.marks)? {
+            let object = hash(class, name);
+            let Some(topics) = self.objects.get(&object) else { continue };
+            let has_keys = topics.last_key_value().is_some_and(|(topic, _)| !topic.is_empty());
+            let matching: Vec<_> = match change.filter(|_| has_keys) {
+                Some(change) => {
+                    topics_of(change).iter().flat_map(|topic| prefixes(topics, topic)).collect()
+                }
+                None => topics.iter().collect(),
+            };
+            found.extend(matching.into_iter().map(|(topic, it)| ((object, &topic[..]), it)));
+        }
+        Some(found.into_values().flatten().copied().collect())
+    }
+
+    fn remove_all(&mut self, readers: Vec<ReaderId>) -> Vec<(ReaderId, u64)> {
+        readers.into_iter().filter_map(|id| Some((id, self.remove(id)?))).collect()
+    }
+}
+
+fn hash(class: &str, name: &str) -> u64 {
+    xxh3_64_with_seed(name.as_bytes(), xxh3_64(class.as_bytes()))
+}
+
+/// Returns the entries whose keys are prefixes of `text`, without looking at most others.
+fn prefixes<'a, T>(map: &'a BTreeMap<Vec<u8>, T>, mut text: &[u8]) -> Vec<(&'a Vec<u8>, &'a T)> {
+    let mut found = Vec::new();
+    while let Some((key, value)) =
+        map.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()
+    {
+        // A longer prefix than the common one would lie between this key and the text.
+        let mut length = key.iter().zip(text).take_while(|(a, b)| a == b).count();
+        if length == key.len() {
+            found.push((key, value));
+            let Some(shorter) = length.checked_sub(1) else { break };
+            length = shorter;
+        }
+        text = text.split_at(length).0;
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_test::Random;
+
+    use super::*;
+
+    #[test]
+    fn search_finds_exactly_the_prefixes() {
+        let mut random = Random::new(0);
+        let mut word = || (0..random.below(6)).map(|_| random.below(3) as u8).collect::<Vec<_>>();
+        for _ in 0..1000 {
+            let map: BTreeMap<_, _> = (0..20).map(|_| (word(), ())).collect();
+            let text = word();
+            let expected: Vec<_> = map.iter().rev().filter(|it| text.starts_with(it.0)).collect();
+            assert_eq!(prefixes(&map, &text), expected);
+        }
+    }
+}
