@@ -46,7 +46,7 @@ mod _concoord {
     #[pymodule_export]
     use super::sent_calls::SentCalls;
     #[pymodule_export]
-    use super::value::{decode, encode, plain_json};
+    use super::value::{decode, decode_event, encode, plain_json};
     #[pymodule_export]
     use super::worker::{Records, Worker, first_token, running_caller};
 
@@ -57,6 +57,7 @@ mod _concoord {
         module.add("OPEN_FILES_FOLDER", concoord_os::OPEN_FILES_FOLDER)?;
         module.add("SOURCE_BYTES_MAX", concoord_protocol::limits::SOURCE_BYTES_MAX)?;
         module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
+        module.add("POLL_WAIT_SECONDS", concoord_protocol::message::POLL_WAIT_MAX.as_secs_f64())?;
         module.add("JSON_MARK", concoord_protocol::json_mark::JSON_MARK)?;
         let classes: Vec<_> = concoord_protocol::builtin::class_names().collect();
         module.add("BUILTIN_CLASSES", classes)?;

@@ -61,6 +61,15 @@ pub(crate) fn decode<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py
     Decoder::Strict.object(py, &value)
 }
 
+/// Decodes the value of an event, as the result of a call would be.
+#[pyfunction]
+#[pyo3(signature = (encoded, /))]
+pub(crate) fn decode_event<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+    let unreadable =
+        |error| own_error(py, "ConcoordError", format!("an event is unreadable: {error}"));
+    to_python(py, &Value::decode(encoded).map_err(unreadable)?)
+}
+
 /// Returns a value as plain JSON, as the gateway writes it.
 #[pyfunction]
 #[pyo3(signature = (value, /))]

@@ -13,6 +13,7 @@ import os
 import sys
 from typing import Any
 
+from concoord._client.event_readers import AsyncEvents, Event, Events, events
 from concoord._client.existence import exists, remove
 from concoord._client.later import AsyncProxy, BatchProxy
 from concoord._client.object_names import ObjectNames
@@ -45,9 +46,12 @@ from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
 
 __all__ = [
+    "AsyncEvents",
     "AsyncProxy",
     "BatchProxy",
     "Caller",
+    "Event",
+    "Events",
     "ObjectNames",
     "Party",
     "Proxy",
@@ -65,6 +69,7 @@ __all__ = [
     "connect",
     "decode",
     "encode",
+    "events",
     "exists",
     "fencing_token",
     "get",

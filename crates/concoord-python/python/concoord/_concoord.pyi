@@ -11,6 +11,7 @@ __all__ = [
     "IS_PORTABLE",
     "JSON_MARK",
     "OPEN_FILES_FOLDER",
+    "POLL_WAIT_SECONDS",
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
     "Client",
@@ -27,6 +28,7 @@ __all__ = [
     "builtin_roles",
     "close_all",
     "decode",
+    "decode_event",
     "encode",
     "first_token",
     "plain_json",
@@ -48,6 +50,9 @@ BUILTIN_CLASSES: Final[list[str]]
 
 JSON_MARK: Final[str]
 """The keyword argument that marks the arguments of a call as JSON."""
+
+POLL_WAIT_SECONDS: Final[float]
+"""How long a poll for events waits at most."""
 
 SPECIAL_METHODS: Final[tuple[str, ...]]
 """The special methods that clients may call if the class defines them."""
@@ -306,6 +311,9 @@ def encode(value: Any, /) -> bytes:
 
 def plain_json(value: Any, /) -> str:
     """Return a value as plain JSON, as the gateway writes it."""
+
+def decode_event(encoded: bytes, /) -> Any:
+    """Decode the value of an event, as the result of a call would be."""
 
 def decode(encoded: bytes, /) -> Any:
     """Decode what `encode` has returned. As for arguments, this imports nothing."""

@@ -23,6 +23,7 @@ __all__ = [
     "ClosedError",
     "ConcoordError",
     "ConflictError",
+    "EventsLostError",
     "FatalJobError",
     "FenceError",
     "JobCancelledError",
@@ -181,6 +182,13 @@ class CallCancelledError(RefusedError):
 
 class WatchLostError(ConcoordError, LookupError):
     """The watch missed changes. Read the object and watch it again."""
+
+
+class EventsLostError(ConcoordError, LookupError):
+    """The cluster no longer has all events after the reader's position, or never had that position.
+
+    Start a reader without a position, and then read the object again.
+    """
 
 
 class ObjectCrashedError(RefusedError):

@@ -32,7 +32,7 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     refuse_in_block("concoord.exists")
     if isinstance(proxy, InProcess):
         return proxy._concoord_exists()  # noqa: SLF001 - of this package
-    client, class_name = _parts(proxy)
+    client, class_name = proxy_parts(proxy)
     if isinstance(proxy, Proxy):
         return bool(list(_search(client, class_name or client.default_class())))
     return _awaited_exists(client, class_name)
@@ -61,7 +61,7 @@ def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """
     if isinstance(proxy, InProcess):
         return proxy._concoord_remove()  # noqa: SLF001 - of this package
-    client, _ = _parts(proxy)
+    client, _ = proxy_parts(proxy)
     if isinstance(proxy, Proxy):
         return cast("bool", client.call(REMOVE))
     # Join a transaction at once, so that a removal without `await` is not lost.
@@ -72,7 +72,7 @@ def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     return call(client, REMOVE, (), {})
 
 
-def _parts(proxy: object) -> tuple[Client, str]:
+def proxy_parts(proxy: object) -> tuple[Client, str]:
     """Return the client of a proxy, and its class. That is empty for the default class."""
     if not isinstance(proxy, Proxy):
         from concoord._client import aio  # it imports asyncio

@@ -1,0 +1,252 @@
+"""Reads the events of an object. `event_poll.rs` in `concoord-protocol` describes the polls."""
+
+from __future__ import annotations
+
+import collections
+import math
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
+
+from concoord._block import refuse_in_block
+from concoord._client.existence import proxy_parts
+from concoord._client.proxy import Proxy
+from concoord._concoord import POLL_WAIT_SECONDS, decode_event
+from concoord.exception import ClosedError
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from typing_extensions import Self
+
+    from concoord._client import aio
+    from concoord._concoord import Client
+
+EVENTS = "__concoordevents__"
+
+POSITION_END = 1 << 53
+"""All positions are less."""
+
+Page = tuple[int, list[Any], bool]
+
+
+class Event(NamedTuple):
+    """Something that an object has published."""
+
+    position: int
+    """The same on all replicas, and greater than that of the object's earlier events."""
+    value: Any
+    """What the method has emitted, or the change of a built-in object."""
+
+
+class _Reader:
+    """The state of a reader, without its waiting."""
+
+    __slots__ = ("_client", "_cursor", "_is_closed", "_keys", "_page", "_position")
+
+    def __init__(self, client: Client, after: int | None, keys: dict[str, Any]) -> None:
+        self._client, self._position, self._keys = client, after, keys
+        self._page: collections.deque[tuple[int, bytes]] = collections.deque()
+        self._cursor = 0
+        self._is_closed = False
+
+    @property
+    def position(self) -> int:
+        """The position up to which this reader has returned all events, for `after`.
+
+        It also advances while the object publishes nothing.
+        """
+        return self._position or 0
+
+    def _poll(self, end: float) -> tuple[int | None, int]:
+        """Return the arguments of a poll that waits until `end` at most."""
+        refuse_in_block("a reader of events")
+        wait = min(max(end - time.monotonic(), 0), POLL_WAIT_SECONDS)
+        return self._position, math.ceil(wait * 1000)
+
+    def _add(self, poll: tuple[int | None, int], page: Page) -> bool:
+        """Take the answer to a poll. Return whether it has waited for all of its time in vain."""
+        cursor, items, has_more = page
+        # Another thread or task may have read the same page meanwhile.
+        if self._page or poll[0] != self._position:
+            return False
+        self._cursor = cursor
+        self._page.extend(zip(items[::2], items[1::2], strict=True))
+        if not items:
+            self._position = cursor
+        return not items and not has_more
+
+    def _take(self) -> Event:
+        position, encoded = self._page[0]
+        try:
+            event = Event(position, decode_event(encoded))
+        except Exception:
+            # It would fail again. After a `KeyboardInterrupt`, the event stays.
+            self._skip()
+            raise
+        self._skip()
+        return event
+
+    def _skip(self) -> None:
+        position, _ = self._page.popleft()
+        self._position = position if self._page else self._cursor
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            message = "the reader of events is closed"
+            raise ClosedError(message)
+
+    def __repr__(self) -> str:
+        """Return the object and the position."""
+        client = self._client
+        return f"<{type(self).__name__} of {client.name!r} at {client.bootstrap}: {self.position}>"
+
+
+def _end_of(timeout: float | None) -> float:
+    if timeout is not None and not timeout >= 0:
+        message = f"the timeout must be None or at least 0 seconds, not {timeout!r}"
+        raise ValueError(message)
+    return math.inf if timeout is None else time.monotonic() + timeout
+
+
+class Events(_Reader):
+    """The events of an object, for `for`. One thread at a time may read them."""
+
+    __slots__ = ()
+
+    def next(self, timeout: float | None = None) -> Event | None:
+        """Return the next event, or `None` if the object publishes none within `timeout` seconds.
+
+        With a timeout of 0, it returns `None` only if the reader has the events of all finished
+        calls. While no replica answers, the timeout of the proxy applies instead. After an
+        exception, the reader keeps its position.
+        """
+        end = _end_of(timeout)
+        while not self._page and not self._is_closed:
+            if self._read(end) and time.monotonic() >= end:
+                return None
+        self._check_open()
+        return self._take()
+
+    def _read(self, end: float) -> bool:
+        poll = self._poll(end)
+        return self._add(poll, self._client.call(EVENTS, *poll, **self._keys))
+
+    def __iter__(self) -> Self:
+        """Return the reader itself."""
+        return self
+
+    def __next__(self) -> Event:
+        """Wait for the next event. The iteration ends when the reader is closed."""
+        while not self._page and not self._is_closed:
+            self._read(math.inf)
+        if self._is_closed:
+            raise StopIteration
+        return self._take()
+
+    def close(self) -> None:
+        """End the iteration. A thread that waits in it notices that within three seconds."""
+        self._is_closed = True
+
+    def __enter__(self) -> Self:
+        """Return the reader. The end of the `with` block closes it."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close the reader."""
+        self.close()
+
+
+class AsyncEvents(_Reader):
+    """The events of an object, for `async for`. A task that is cancelled loses no event."""
+
+    __slots__ = ()
+
+    async def next(self, timeout: float | None = None) -> Event | None:
+        """Return the next event, or `None` after `timeout` seconds, as `Events.next` does."""
+        end = _end_of(timeout)
+        while not self._page and not self._is_closed:
+            if await self._read(end) and time.monotonic() >= end:
+                return None
+        self._check_open()
+        return self._take()
+
+    async def _read(self, end: float) -> bool:
+        from concoord._client.loop_calls import call  # it imports asyncio
+
+        poll = self._poll(end)
+        return self._add(poll, await call(self._client, EVENTS, poll, self._keys))
+
+    async def _start(self) -> Self:
+        await self._read(0)
+        return self
+
+    def __aiter__(self) -> Self:
+        """Return the reader itself."""
+        return self
+
+    async def __anext__(self) -> Event:
+        """Wait for the next event. The iteration ends when the reader is closed."""
+        while not self._page and not self._is_closed:
+            await self._read(math.inf)
+        if self._is_closed:
+            raise StopAsyncIteration
+        return self._take()
+
+    async def aclose(self) -> None:
+        """End the iteration. A task that waits in it notices that within three seconds."""
+        self._is_closed = True
+
+    async def __aenter__(self) -> Self:
+        """Return the reader. The end of the `async with` block closes it."""
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Close the reader."""
+        await self.aclose()
+
+
+@overload
+def events(  # type: ignore[overload-overlap]
+    proxy: aio.Proxy,
+    after: int | None = None,
+    *,
+    key: object = ...,
+    prefix: str | bytes | None = None,
+) -> Coroutine[Any, Any, AsyncEvents]: ...
+@overload
+def events(
+    proxy: object, after: int | None = None, *, key: object = ..., prefix: str | bytes | None = None
+) -> Events: ...
+def events(
+    proxy: object, after: int | None = None, *, key: object = ..., prefix: str | bytes | None = None
+) -> Events | Coroutine[Any, Any, AsyncEvents]:
+    """Start to read the events of a proxy's object. For a proxy of `concoord.aio`, `await` it.
+
+    >>> for event in concoord.events(alice):
+    ...     print(event.position, event.value)
+
+    The reader gets each event once and in order, also if replicas fail or the session ends. It
+    starts after the position `after`. Without one, it gets the events of all calls that begin
+    after this function has returned. For a `Map`, `key` or `prefix` selects the keys.
+
+    This function and the reader raise `EventsLostError` if the cluster has deleted events that the
+    reader would get.
+    """
+    client, _ = proxy_parts(proxy)
+    if after is not None and (not isinstance(after, int) or isinstance(after, bool)):
+        message = f"after must be None or the position of an event, not {type(after).__name__}"
+        raise TypeError(message)
+    if after is not None and not 0 <= after < POSITION_END:
+        message = f"{after} is no position of an event"
+        raise ValueError(message)
+    keys = {} if key is ... else {"key": key}
+    if prefix is not None:
+        if keys or not isinstance(prefix, str | bytes):
+            message = "give either a key, or a prefix that is str or bytes"
+            raise TypeError(message)
+        keys = {"prefix": prefix}
+    if not isinstance(proxy, Proxy):
+        return AsyncEvents(client, after, keys)._start()  # noqa: SLF001 - of this module
+    reader = Events(client, after, keys)
+    reader._read(0)  # noqa: SLF001 - of this module
+    return reader
