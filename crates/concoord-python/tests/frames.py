@@ -127,7 +127,7 @@ def _calls(calls, of: str) -> bytes:
     for number, (method, *given) in calls:
         info = given.pop() if given and isinstance(given[-1], CallInfo) else CallInfo()
         info = info._replace(sequence=info.sequence or number, of=info.of or of)
-        out += varint(number) + varint(number) + _step(method, info, given)
+        out += varint(number) + varint(number) + b"\0" + _step(method, info, given)
     return out
 
 
