@@ -1,6 +1,8 @@
-"""A job worker for tests. Its argument is the address. It obeys lines on its standard input."""
+"""A job worker for tests. It takes the address and the queue. Its steps wait for lines of input."""
 
+import multiprocessing
 import sys
+import time
 
 from concoord.proxy.jobs import Jobs
 
@@ -18,6 +20,23 @@ def dialogue(job):
     return first, job.step(
         "second", lambda: ask(f"second {job.attempt} {job.token} {job.step_key}")
     )
+
+
+def sleep(is_running):
+    is_running.set()
+    time.sleep(60)
+
+
+@jobs.task
+def terminate_child(job):
+    forking = multiprocessing.get_context("fork")
+    is_running = forking.Event()
+    child = forking.Process(target=sleep, args=[is_running])
+    child.start()
+    is_running.wait()
+    child.terminate()
+    child.join()
+    return child.exitcode
 
 
 jobs.run_forever(concurrency=1)

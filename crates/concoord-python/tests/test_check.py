@@ -188,7 +188,10 @@ def test_comment_silences_a_note(capsys):
 
 def test_our_classes_have_no_notes(capsys, monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLES / "box_office")
-    names = [f"concoord.object.{it.lower()}.{it}" for it in ("Schedule", "RateLimiter")]
+    names = [
+        f"concoord.object.{it.lower()}.{it}"
+        for it in ("Schedule", "RateLimiter", "Jobs", "StoredJob", "JobPage")
+    ]
     assert (main([*names, "box_office.BoxOffice"]), capsys.readouterr().err) == (0, "")
 
 

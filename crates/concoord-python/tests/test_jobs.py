@@ -42,7 +42,7 @@ SESSION_TIMEOUT = 3
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster(3, Jobs, durable=True, options=["--session-timeout", str(SESSION_TIMEOUT)]) as it:
+    with Cluster(3, Jobs, options=["--session-timeout", str(SESSION_TIMEOUT)]) as it:
         yield it
 
 
@@ -365,6 +365,12 @@ def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
     assert asked(spawn(), "second")[0] == 1
 
 
+def test_sigterm_for_a_forked_child_ends_only_that(jobs, spawn):
+    spawn()
+    for _ in range(2):
+        assert jobs.start("terminate_child").result(30) == -signal.SIGTERM
+
+
 def test_silent_idle_worker_delays_no_job(jobs):
     policy = vars(jobs.task(name="task")(lambda job: job.attempt).policy)
     with ThreadPoolExecutor(1) as pool:
@@ -392,6 +398,19 @@ def test_job_in_a_lost_reply_is_handed_back(jobs, monkeypatch):
     with jobs.worker():
         assert handle.result(30) == 1
     assert outcomes(jobs, handle) == ["handed_back", "done"]
+
+
+def test_command_line_starts_and_signals_a_job_with_json(cluster, jobs):
+    def call(method, *words):
+        command = [*CONCOORD, "call", "-b", cluster.address, "--name", task.queue, method, *words]
+        return json.loads(subprocess.check_output(command))
+
+    task = jobs.task(name="add")(lambda job, a, b: a + b + job.wait_for("c"))
+    started = call("start", '["add", [1], {"b": 2}]')
+    assert call("signal", json.dumps([started, "c", 4])) is True
+    with jobs.worker():
+        assert jobs.handle(started).result(30) == 7
+    assert call("show", json.dumps([started]))["result"] == "7"
 
 
 def test_token_for_one_queue_reaches_its_jobs_and_no_others(cluster, tmp_path):
@@ -432,8 +451,36 @@ def test_upgrade_adds_the_classes_that_jobs_need():
         assert "__concoord_needs__" in upgrade("--remove", "JobPage").stderr
 
 
-def test_worker_and_jobs_survive_an_outage(cluster):
+def test_jobs_in_each_state_survive_a_migration_and_a_restart(tmp_path, monkeypatch):
+    (tmp_path / "till.py").write_text("class Till:\n    pass\n")
+    monkeypatch.chdir(tmp_path)
+    cluster = Cluster(1, ["till.Till", Jobs], durable=True, options=["--cache", "16KiB"])
+    with cluster, Jobs(cluster.address) as jobs:
+        is_upgraded = threading.Event()
+        running = jobs.task(name="running")(lambda job: is_upgraded.wait()).start()
+        waiting = jobs.task(name="waiting")(lambda job: job.wait_for("go")).start()
+        # Enough for several pages.
+        with jobs.session.transaction():
+            sleeping = [jobs.start("later", key="key", delay=3600) for _ in range(400)]
+        with jobs.worker():
+            until(lambda: (running.status(), waiting.status()) == ("running", "waiting"))
+            (tmp_path / "till.py").write_text("class Till:\n    version = 2\n")
+            upgrade = [*CONCOORD, "upgrade", "till.Till", "-b", cluster.address]
+            assert "upgraded" in subprocess.check_output(upgrade, text=True)
+            cluster.restart()
+            is_upgraded.set()
+            waiting.signal("go", 5)
+            assert (running.result(30), waiting.result(30)) == (True, 5)
+        cluster.advance(hours=1)
+        until(lambda: jobs.counts()["states"]["ready"] == 400)
+        assert {it["id"] for it in jobs.find("ready", limit=1000)["jobs"]} == {
+            it.id for it in sleeping
+        }
+
+
+def test_worker_and_jobs_survive_an_outage(concoord_cluster_of):
     is_down, steps = threading.Event(), []
+    cluster = concoord_cluster_of(Jobs, size=1, durable=True)
     with Jobs(cluster.address, timeout=1, name="outage") as jobs:
 
         @jobs.task(max_attempts=9)
@@ -444,8 +491,7 @@ def test_worker_and_jobs_survive_an_outage(cluster):
         with Jobs(cluster.address, name="outage") as client, jobs.worker(concurrency=4):
             handles = [client.start("task", [it]) for it in range(3)]
             until(lambda: all(client.show(it.id)["steps"] for it in handles))
-            for replica in cluster.replicas:
-                replica.kill()
+            cluster.replicas[0].kill()
             is_down.set()
             time.sleep(2)
             cluster.restart()

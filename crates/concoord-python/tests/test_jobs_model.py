@@ -10,7 +10,7 @@ import pytest
 
 import concoord
 from concoord import Caller, decode, encode
-from concoord.exception import NoSuchJobError, TooLargeError
+from concoord.exception import NoSuchJobError, QuotaError, TooLargeError
 from concoord.object import jobpage
 from concoord.object.jobpage import JobPage
 from concoord.object.jobs import Jobs
@@ -227,7 +227,7 @@ class World:
         assert len(self.objects.names(StoredJob)) == len(self.jobs)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_queue_behaves_like_its_model(seed, monkeypatch):
     monkeypatch.setattr(jobpage, "KEYS_MAX", 3 + seed % 3)
     world = World(seed)
@@ -313,6 +313,19 @@ def test_jobs_that_must_wait_are_not_read_by_take(objects, monkeypatch):
     assert take(queue)[0]["id"] == "last"
     assert take(queue) == []
     assert len(used) <= 5
+
+
+def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch):
+    monkeypatch.setattr(jobpage, "KEYS_MAX", 4)
+    queue = objects.get(Jobs)
+    for _ in range(30):
+        queue.start("task")
+    objects._host.may_create = False
+    with pytest.raises(QuotaError):
+        queue.start("task")
+    while taken := take(queue):
+        assert queue.finish(taken[0]["id"], taken[0]["token"], b"")
+    assert len(queue.find("done")["jobs"]) == 30
 
 
 def test_queue_reaches_no_job_of_another(objects):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import http.server
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -21,6 +23,7 @@ from kazoo.client import KazooClient
 from pottery import Redlock
 from redis import Redis
 
+from concoord.proxy.jobs import Jobs
 from concoord.proxy.lock import Lock
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
@@ -111,7 +114,7 @@ def kill(process: subprocess.Popen) -> None:
 @pytest.fixture
 def reader(tmp_path):
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(1, [Schedule, RateLimiter], options=["--session-timeout", "3"])
+        cluster = Cluster(1, [Schedule, RateLimiter, Jobs], options=["--session-timeout", "3"])
         (tmp_path / "output").touch()
         yield Reader(tmp_path, stack.enter_context(cluster), stack)
     print((tmp_path / "output").read_text())
@@ -160,6 +163,71 @@ def test_second_celery_beat_starts_when_the_first_one_has_died(reader):
     assert len(reader.found("is starting")) == 1
     kill(first)
     reader.wait_for("is starting", 2)
+
+
+def test_guide_on_jobs_charges_once_and_mails_after_three_days(reader):
+    page = "guide/jobs"
+    for block, file in enumerate(["billing.py", "start.py", "test_billing.py"]):
+        reader.save(page, block, file)
+    worker = reader.start(reader.command(page, "python"))
+    reader.run("python start.py")
+    reader.run("python start.py")
+    with Jobs(reader.cluster.address, name="billing") as jobs:
+        until(lambda: jobs.counts()["states"]["sleeping"])
+        reader.cluster.advance(days=3)
+        assert jobs.handle("invoice-17").result(30) == "receipt for bob"
+    assert reader.found("charging|mailing") == ["charging", "mailing"]
+    worker.terminate()
+    assert worker.wait() == 0
+    reader.run("python -m pytest test_billing.py")
+
+
+def test_second_worker_ships_the_order_without_reserving_it_again(reader):
+    page = "recipes/from-celery"
+    reader.save(page, 0, "tasks.py")
+    first = reader.start(reader.command(page, "python tasks"))
+    client = reader.start(reader.command(page, "python -c"))
+    reader.wait_for("shipping 17 from shelf 7")
+    reader.replacements["sleep(20)"] = "sleep(0)"
+    reader.save(page, 0, "tasks.py")
+    reader.start(reader.command(page, "python tasks"))
+    kill(first)
+    assert client.wait() == 0
+    assert reader.found("reserved|shipping|parcel") == ["reserved", *["shipping"] * 2, "parcel"]
+
+
+def test_agent_repeats_only_the_call_that_has_failed(reader):
+    page, requests, may_answer = "recipes/agent-with-a-slow-api", [], threading.Event()
+
+    class Model(http.server.BaseHTTPRequestHandler):
+        """Refuses the second call, and answers the third too late."""
+
+        def do_POST(self):
+            turn = len(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            requests.append((turn, self.headers["Idempotency-Key"]))
+            if len(requests) == 3:
+                may_answer.wait()
+                return
+            self.send_response(429 if len(requests) == 2 else 200)
+            self.end_headers()
+            self.wfile.write(json.dumps({"text": f"answer {turn}", "is_final": turn == 3}).encode())
+
+    server = reader.stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Model))
+    threading.Thread(target=server.serve_forever).start()
+    reader.stack.callback(server.shutdown)
+    reader.stack.callback(may_answer.set)
+    reader.replacements[":8000"] = f":{server.server_port}"
+    reader.environment["no_proxy"] = "127.0.0.1"
+    reader.save(page, 0, "agent.py")
+    first = reader.start(reader.command(page, "python agent"))
+    reader.run(reader.command(page, r"python -c .*research\.start"))
+    until(lambda: len(requests) == 3)
+    kill(first)
+    reader.start(reader.command(page, "python agent"))
+    reader.run(reader.command(page, "python -c .*approval"))
+    assert reader.found(r"answer \d") == ["answer 3"]
+    assert [turn for turn, _ in requests] == [1, 2, 2, 2, 3]
+    assert len(set(requests)) == len({key for _, key in requests}) == 3
 
 
 def test_one_gunicorn_worker_runs_apscheduler_and_another_takes_over(reader):

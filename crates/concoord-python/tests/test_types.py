@@ -1,4 +1,4 @@
-"""Mypy and pyright find the mistakes in `types/mistakes.py`, and nothing in correct programs."""
+"""Mypy and pyright find the mistakes that `types` marks, and nothing in correct programs."""
 
 from __future__ import annotations
 
@@ -67,14 +67,14 @@ def pyright(folder: Path) -> Reports:
 
 
 @pytest.mark.parametrize(("checker", "column"), [(mypy, 1), (pyright, 2)], ids=["mypy", "pyright"])
-def test_checker_finds_the_twenty_mistakes_and_nothing_else(folder, checker, column) -> None:
-    lines = (folder / "mistakes.py").read_text().splitlines()
+def test_checker_finds_the_marked_mistakes_and_nothing_else(folder, checker, column) -> None:
     expected = {
-        ("mistakes.py", number): codes[column]
-        for number, line in enumerate(lines, 1)
+        (file, number): codes[column]
+        for file in ("mistakes.py", "job_types.py")
+        for number, line in enumerate((folder / file).read_text().splitlines(), 1)
         if (codes := re.search(r"  # (\S+) (\S+)$", line))
     }
-    assert len(expected) == 20
+    assert len(expected) == 28
     reports = checker(folder)
     assert {place: errors for place, errors in reports.items() if place not in expected} == {}
     missed = [place for place, code in expected.items() if code not in reports.get(place, {})]

@@ -211,6 +211,15 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
     before = {number: signal.getsignal(number) for number in numbers}
 
+    def restore() -> None:
+        while before:
+            signal.set_wakeup_fd(-1)
+            number, handler = before.popitem()
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    # A process that a task forks would ignore SIGTERM, and pass it on to this worker.
+    os.register_at_fork(after_in_child=restore)
+
     async def run() -> None:
         running = asyncio.create_task(Worker(jobs, concurrency).run())
         for number in numbers:
@@ -221,8 +230,7 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     try:
         asyncio.run(run())
     finally:
-        for number, handler in before.items():
-            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        restore()
 
 
 @contextlib.contextmanager

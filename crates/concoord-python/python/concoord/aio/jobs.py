@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 
+A = TypeVar("A")
+B = TypeVar("B")
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
@@ -85,6 +87,17 @@ class Task(tasks.BaseTask, Generic[P, R]):
 
     @overload
     async def start(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]: ...
+    # The last form needs all arguments. These three may leave out those with defaults.
+    @overload
+    async def start(self: Positional[T], **options: Unpack[StartOptions]) -> Handle[T]: ...
+    @overload
+    async def start(
+        self: Positional[A, T], a: A, /, **options: Unpack[StartOptions]
+    ) -> Handle[T]: ...
+    @overload
+    async def start(
+        self: Positional[A, B, T], a: A, b: B, /, **options: Unpack[StartOptions]
+    ) -> Handle[T]: ...
     @overload
     async def start(
         self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
@@ -111,6 +124,10 @@ class Jobs(Proxy, tasks.Registry):
     """`concoord.proxy.jobs.Jobs` for asyncio: `handle = await invoice.start("bob")`."""
 
     _class = JOBS
+
+    def connect_to(self, bootstrap: str) -> None:
+        """Use another cluster from now on, such as that of a test. The tasks stay."""
+        Proxy.__init__(self, bootstrap, self._client.timeout, self._client.name)
 
     @overload
     def task(

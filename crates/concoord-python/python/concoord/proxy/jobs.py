@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 
+A = TypeVar("A")
+B = TypeVar("B")
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
@@ -89,6 +91,15 @@ class Task(tasks.BaseTask, Generic[P, R]):
 
     @overload
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]: ...
+    # The last form needs all arguments. These three may leave out those with defaults.
+    @overload
+    def start(self: Positional[T], **options: Unpack[StartOptions]) -> Handle[T]: ...
+    @overload
+    def start(self: Positional[A, T], a: A, /, **options: Unpack[StartOptions]) -> Handle[T]: ...
+    @overload
+    def start(
+        self: Positional[A, B, T], a: A, b: B, /, **options: Unpack[StartOptions]
+    ) -> Handle[T]: ...
     @overload
     def start(
         self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
@@ -134,6 +145,10 @@ class Jobs(Proxy, tasks.Registry):
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client.lazy(bootstrap, timeout, type(self), name)
+
+    def connect_to(self, bootstrap: str) -> None:
+        """Use another cluster from now on, such as that of a test. The tasks stay."""
+        self._own_session(self._new_client(bootstrap, self._client.timeout, self._client.name))
 
     @overload
     def task(
