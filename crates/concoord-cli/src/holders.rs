@@ -1,4 +1,4 @@
-//! Shows the holders and waiters in the description of an object.
+//! Shows the holders, waiters and timers in the description of an object.
 
 use std::time::SystemTime;
 
@@ -15,14 +15,31 @@ fn describe(party: &Value) -> [String; 5] {
         None | Some(Value::None) => "-".into(),
         Some(value) => escape::line(&text(value)),
     };
-    let since = if let Some(Value::Float(since)) = field(party, "since") { *since } else { 0.0 };
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-    // Clocks differ between hosts, so the difference may be negative.
-    let duration = in_words((now - since).max(0.0) as u64);
+    let duration = seconds_until(party, "since").map_or_else(|| "-".into(), |it| rounded(-it));
     [cell("host"), cell("process"), cell("program"), cell("address"), duration]
 }
 
-/// Returns the `holders` or `waiters` in the description of an object.
+/// Returns the seconds from now to the time in a field.
+fn seconds_until(object: &Value, name: &str) -> Option<f64> {
+    let Value::Float(time) = field(object, name)? else { return None };
+    Some(time - SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64())
+}
+
+/// Clocks differ between hosts, so the seconds may be negative.
+fn rounded(seconds: f64) -> String {
+    in_words(seconds.max(0.0) as u64)
+}
+
+/// Returns a row for each timer of an object: its method or number, and when it is due.
+pub(crate) fn timer_rows(object: &Value) -> Vec<Vec<String>> {
+    let row = |timer| {
+        let name = field(timer, "method").or_else(|| field(timer, "number")).map(text);
+        vec![name.unwrap_or_default(), seconds_until(timer, "due").map(rounded).unwrap_or_default()]
+    };
+    parties(object, "timers").iter().map(row).collect()
+}
+
+/// Returns the `holders`, `waiters` or `timers` in the description of an object.
 fn parties<'a>(object: &'a Value, role: &str) -> &'a [Value] {
     if let Some(Value::List(parties)) = field(object, role) { parties } else { &[] }
 }

@@ -42,6 +42,7 @@ mod route53_keys;
 mod runtime;
 mod signals;
 mod snapshot;
+mod state_text;
 mod status;
 mod supervise;
 mod time_text;

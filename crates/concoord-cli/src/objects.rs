@@ -6,6 +6,7 @@ use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOpti
 use concoord_json::to_json;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::state_part::StatePart;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
@@ -15,6 +16,7 @@ use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use super::holders;
 use super::output::{say_result, table, text};
 use super::parse::seconds;
+use super::state_text::{self, StatePath};
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -37,8 +39,8 @@ enum Action {
     List(Selection),
     /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
     Exists(Object),
-    /// Show an object with its holders and waiters
-    Show(Object),
+    /// Show an object with its holders, waiters and timers, or its state
+    Show(Show),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     Remove(Object),
 }
@@ -67,6 +69,22 @@ struct Object {
     name: String,
 }
 
+#[derive(Debug, clap::Args)]
+struct Show {
+    #[command(flatten)]
+    object: Object,
+    /// Show the attributes of the object, large ones in part. This needs the right admin
+    #[arg(long)]
+    state: bool,
+    /// Show this part of the state: names, keys and indexes with dots between them, or a JSON list
+    /// of names and positions
+    #[arg(long, value_parser = state_text::path, requires = "state")]
+    path: Option<StatePath>,
+    /// Begin with this item of the part, or with this character
+    #[arg(long, value_name = "COUNT", requires = "state")]
+    offset: Option<u32>,
+}
+
 impl Object {
     fn name(&self, client: &Client) -> Result<ObjectName, Failure> {
         Ok(ObjectName {
@@ -86,7 +104,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         None => list(&client, options, &Selection::default()),
         Some(Action::List(selection)) => list(&client, options, selection),
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
-        Some(Action::Show(object)) => show(&client, options, object.name(&client)?),
+        Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
+        Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?),
     }
 }
@@ -151,21 +170,36 @@ fn exists(client: &Client, options: &Options, object: &ObjectName) -> Result<(),
 }
 
 fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
-    let description = call(client, object, Operation::Describe.method(), vec![], options.timeout)?;
-    // Holders and waiters get a table of their own.
-    let parties = holders::rows(&description, &[]);
+    let description =
+        call(client, object, Operation::Describe.method(), vec![true.into()], options.timeout)?;
+    // Holders and waiters get a table of their own, and so do timers.
+    let (parties, timers) = (holders::rows(&description, &[]), holders::timer_rows(&description));
     let Value::Map(description) = description else { return Err(unexpected_answer()) };
     let fields = description.iter().map(|(name, value)| (text(name), to_json(value))).collect();
     let rows: Vec<Vec<String>> = description
         .iter()
-        .filter(|(name, _)| !["holders", "waiters"].contains(&text(name).as_str()))
+        .filter(|(name, _)| !["holders", "waiters", "timers"].contains(&text(name).as_str()))
         .map(|(name, value)| [name, value].map(text).to_vec())
         .collect();
     let mut shown = table(&rows);
     if !parties.is_empty() {
         shown += &format!("\n\n{}", table(&[vec![holders::head(&[])], parties].concat()));
     }
+    if !timers.is_empty() {
+        let head = vec!["TIMER".to_owned(), "DUE IN".to_owned()];
+        shown += &format!("\n\n{}", table(&[vec![head], timers].concat()));
+    }
     say_result(options.json, &Json::Object(fields), &shown);
+    Ok(())
+}
+
+fn show_state(client: &Client, options: &Options, shown: &Show) -> Result<(), Failure> {
+    let path = shown.path.clone().unwrap_or_default().0;
+    let part = StatePart { path, offset: shown.offset.unwrap_or(0) as usize };
+    let (object, arguments) = (shown.object.name(client)?, part.to_arguments().positional);
+    let node = call(client, object, Operation::Inspect.method(), arguments, options.timeout)?;
+    let node = to_json(&node);
+    say_result(options.json, &node, &state_text::tree(&node, &part));
     Ok(())
 }
 

@@ -41,7 +41,7 @@ mod permits;
 pub mod priorityqueue;
 pub mod queue;
 pub mod readwritelock;
-mod repr;
+pub(crate) mod repr;
 pub mod semaphore;
 mod sequence;
 mod stored_value;

@@ -21,3 +21,4 @@ pub mod object;
 pub mod peer;
 pub mod raft;
 pub mod replica;
+pub mod state_tree;

@@ -21,6 +21,7 @@ pub(crate) mod events;
 mod guards;
 mod hosted_steps;
 mod idempotency;
+mod inspection;
 mod objects;
 mod pending_upgrade;
 mod queries;
@@ -426,6 +427,11 @@ impl Machine {
     pub(crate) fn hosted_read(&mut self, call: Call) -> HostedCall {
         let step = calls::hosted_read(&self.state, &self.objects, call);
         HostedCall { number: self.next_number(), first_token: 0, wants_notes: false, step }
+    }
+
+    /// Adds the origins of the sessions to a description from the worker.
+    pub(crate) fn name_parties(&self, described: Outcome) -> Outcome {
+        queries::name_parties(&self.state, described)
     }
 }
 

@@ -5,6 +5,7 @@
 //! may have further effects, such as a reply to a parked call ([`ObjectEffect`]).
 
 mod bound_call;
+mod container;
 mod items;
 mod output;
 
@@ -18,9 +19,12 @@ use serde::de::DeserializeOwned;
 
 pub use self::bound_call::BoundCall;
 pub(crate) use self::bound_call::Seconds;
+pub(crate) use self::container::INVALID_ITEMS;
+pub use self::container::{Container, ListedItem, SavedItem};
 pub use self::items::{ItemChange, Items};
 pub use self::output::Output;
 use crate::error::RestoreError;
+use crate::state_tree::{Node, Place, serde_nodes};
 
 /// The position and the time of a step of the state machine. They are equal on all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -316,6 +320,18 @@ pub trait Object: Restore + Send {
         Vec::new()
     }
 
+    /// Returns the state of a built-in object for operators, without the items of a container.
+    #[doc(hidden)]
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        self.describe()
+    }
+
+    /// Returns the items of a built-in container.
+    #[doc(hidden)]
+    fn container(&self) -> Option<&dyn Container> {
+        None
+    }
+
     /// Encodes the object for a checkpoint, if a step has run since the last one.
     ///
     /// By default that is the whole object. A container returns only the rest of its state, and
@@ -351,6 +367,12 @@ pub trait Restore {
     /// # Errors
     /// If the bytes are invalid. The object is then unchanged.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
+
+    /// Shows a part of the state of an embedded object. Without serde, that is its snapshot.
+    #[doc(hidden)]
+    fn show(&self, place: Place<'_>) -> Option<Node> {
+        serde_nodes::bytes(&self.snapshot(), place)
+    }
 }
 
 impl<T: Serialize + DeserializeOwned> Restore for T {
@@ -361,5 +383,9 @@ impl<T: Serialize + DeserializeOwned> Restore for T {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         *self = postcard::from_bytes(snapshot).map_err(RestoreError::InvalidObject)?;
         Ok(())
+    }
+
+    fn show(&self, place: Place<'_>) -> Option<Node> {
+        serde_nodes::node(self, place)
     }
 }

@@ -1,10 +1,11 @@
-//! Lists objects, tests whether one exists, and removes it.
+//! Lists objects, tests whether one exists, shows its state, and removes it.
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, ObjectName, Value};
+use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
+use concoord_protocol::state_part::StatePart;
 use hyper::http::request::Parts;
 use serde_json::{Value as Json, json};
 
@@ -58,6 +59,38 @@ pub(crate) async fn exists(
     let ObjectName { class, name } = object(head, token_client, class).await?;
     let found = token_client.client.search(Search::exact(&class, &name), timeout).next().await;
     Ok(json!({ "exists": found.transpose()?.is_some() }))
+}
+
+/// Returns a part of the state of an object.
+pub(crate) async fn state(
+    head: &Parts,
+    token_client: &TokenClient,
+    class: &str,
+    timeout: Duration,
+) -> Result<Json, Problem> {
+    let [name, path, offset] = parameters(head, ["name", "path", "offset"])?;
+    let path = concoord_json::state_path(path.as_deref().unwrap_or("[]"));
+    let offset = offset.map_or(Ok(0), |offset| offset.parse());
+    let part = StatePart {
+        path: path.map_err(|text| ProblemKind::BadRequest.with(text))?,
+        offset: offset.map_err(|_| ProblemKind::BadRequest.with("offset must be a number"))?,
+    };
+    let class = dotted(token_client, class).await?;
+    let object = Some(ObjectName { class, name: name.unwrap_or_default() });
+    let (options, method) = (CallOptions { object, ..CallOptions::default() }, Operation::Inspect);
+    match token_client
+        .client
+        .call_as(&options, method.method(), &part.to_arguments(), timeout)
+        .await
+    {
+        Err(Error::Raised(error)) if error.name == "LookupError" => {
+            Err(ProblemKind::NotFound.with(Error::Raised(error)))
+        }
+        Err(Error::Raised(error)) if error.name == "TypeError" => {
+            Err(ProblemKind::BadRequest.with(Error::Raised(error)))
+        }
+        node => Ok(concoord_json::to_json(&node?)),
+    }
 }
 
 /// Removes an object, at most once for each idempotency key.

@@ -92,7 +92,9 @@ pub(crate) async fn describe(
 ) -> Result<Json, Problem> {
     let object = ObjectName { class: interface.class.clone(), name };
     let mut description =
-        match read(token_client, object.clone(), Operation::Describe.method(), Vec::new()).await {
+        match read(token_client, object.clone(), Operation::Describe.method(), vec![true.into()])
+            .await
+        {
             Err(error @ Error::Raised(_)) => return Err(ProblemKind::NotFound.with(error)),
             description => to_json(&description?),
         };

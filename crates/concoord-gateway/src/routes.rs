@@ -111,6 +111,9 @@ impl Gateway {
             ("GET", ["objects", class, "exists"]) => {
                 objects::exists(head, token_client, class, self.config.timeout).await?
             }
+            ("GET", ["objects", class, "state"]) => {
+                objects::state(head, token_client, class, self.config.timeout).await?
+            }
             ("DELETE", ["objects", class]) => {
                 objects::remove(head, token_client, class, self.config.timeout).await?
             }

@@ -13,6 +13,7 @@ mod plain;
 use std::str::FromStr;
 
 use concoord_protocol::limits::VALUE_DEPTH_MAX;
+use concoord_protocol::state_part::PathStep;
 use concoord_protocol::value::{
     Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value,
 };
@@ -67,6 +68,20 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
         }
     }
     Ok(arguments)
+}
+
+/// Parses the path to a part of a state: a list of names and positions.
+///
+/// # Errors
+/// For any other text. The message says what to write.
+pub fn state_path(text: &str) -> Result<Vec<PathStep>, String> {
+    let step = |step: Json| match step.as_str() {
+        Some(name) => Some(PathStep::Name(name.into())),
+        None => Some(PathStep::Position(step.as_u64()?.try_into().ok()?)),
+    };
+    let steps = serde_json::from_str::<Vec<Json>>(text).ok();
+    let path = steps.and_then(|steps| steps.into_iter().map(step).collect());
+    path.ok_or_else(|| r#"write the path as a list of names and positions: ["orders", 0]"#.into())
 }
 
 /// Returns an upper bound of the keys and values in a JSON text, without parsing it.

@@ -211,6 +211,8 @@ pub enum Access {
     Write,
     /// The call initializes its object again, or deletes it.
     Reset,
+    /// The call reads the state of its object, including what no method returns.
+    Inspect,
     /// The call lists the objects of the cluster.
     List,
     /// The call revokes tokens.

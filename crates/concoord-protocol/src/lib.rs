@@ -20,6 +20,7 @@ pub mod operation;
 pub mod package_rule;
 pub mod quota;
 pub mod search;
+pub mod state_part;
 pub mod transaction;
 pub mod value;
 pub mod version;

@@ -17,8 +17,11 @@ pub enum Operation {
     /// Starts a watch, or returns the changes after a step. Without such changes, the call is parked
     /// until the object changes. It then returns an empty list, and the client asks again.
     Watch,
-    /// Describes the object, with its holders and waiters.
+    /// Describes the object, with its holders and waiters. With the argument True, a call that
+    /// bypasses the log also gets the timers, and the holders and waiters of a hosted object.
     Describe,
+    /// Shows [a part](crate::state_part::StatePart) of the state of the object.
+    Inspect,
     /// Lists the names of objects: one page of a [`Search`](crate::search::Search).
     ListObjects,
     /// Lists the objects that have holders or waiters.
@@ -52,11 +55,12 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
         Self::Describe,
+        Self::Inspect,
         Self::ListObjects,
         Self::ListHeld,
         Self::ListClasses,
@@ -87,6 +91,7 @@ impl Operation {
             Self::Remove => "__concoordremove__",
             Self::Watch => "__concoordwatch__",
             Self::Describe => "__concoorddescribe__",
+            Self::Inspect => "__concoordinspect__",
             Self::ListObjects => "__concoordobjects__",
             Self::ListHeld => "__concoordheld__",
             Self::ListClasses => "__concoordclasses__",
@@ -119,14 +124,14 @@ impl Operation {
     /// Returns whether the operation concerns the object of the call, and not the whole cluster.
     #[must_use]
     pub const fn needs_object(self) -> bool {
-        matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Describe)
+        matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Describe | Self::Inspect)
     }
 
     /// Returns whether replicas may answer differently at the same index. Such a read must not
     /// enter the log, so its [`Call::received`](crate::call::Call::received) must be empty.
     #[must_use]
     pub const fn must_bypass_log(self) -> bool {
-        matches!(self, Self::GetOutcome | Self::ListClasses | Self::GetSchemas)
+        matches!(self, Self::Inspect | Self::GetOutcome | Self::ListClasses | Self::GetSchemas)
     }
 
     /// Returns the kind of access that the operation needs.
@@ -137,6 +142,7 @@ impl Operation {
             Self::Watch | Self::Describe => Access::Read,
             Self::Create => Access::Write,
             Self::Remove => Access::Reset,
+            Self::Inspect => Access::Inspect,
             Self::ListObjects | Self::ListHeld | Self::ListClasses => Access::List,
             Self::Revoke => Access::Revoke,
             Self::GetCode | Self::Upgrade => Access::Code,

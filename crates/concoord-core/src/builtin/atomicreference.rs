@@ -41,6 +41,10 @@ impl Object for AtomicReference {
         &INTERFACE
     }
 
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        vec![("value", self.value.value())]
+    }
+
     fn sends_changes(&self) -> bool {
         true
     }

@@ -66,6 +66,10 @@ impl Object for Counter {
         self.interface
     }
 
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        vec![("value", Value::from(&self.value))]
+    }
+
     fn sends_changes(&self) -> bool {
         true
     }

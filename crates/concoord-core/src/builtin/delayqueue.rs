@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Seconds};
+use crate::object::{BoundCall, Container, ListedItem, SavedItem, Seconds};
 use crate::object::{Context, ItemChange, Items, Output};
 
 /// The name of the class.
@@ -39,6 +40,10 @@ pub(crate) struct ByDueTime {
 
 impl ItemStore for ByDueTime {
     type Item = (u64, StoredValue);
+
+    fn container(&self) -> &dyn Container {
+        self
+    }
 
     fn interface() -> &'static Interface {
         static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -97,6 +102,23 @@ impl ItemStore for ByDueTime {
             Ok(())
         })?;
         Ok(Self { items, put, tracker })
+    }
+}
+
+impl Container for ByDueTime {
+    fn size(&self) -> usize {
+        self.items.len()
+    }
+
+    fn listed(&self, start: usize) -> Box<dyn Iterator<Item = ListedItem<'_>> + '_> {
+        Box::new(self.items.values().skip(start).map(|item| ListedItem::Encoded(item.into())))
+    }
+
+    fn saved(&self, records: &[(Bytes, Bytes)]) -> Result<SavedItem, RestoreError> {
+        let mut one = Self::load(0, &mut records.iter().cloned())?;
+        let ((due, _), item) = one.items.pop_first().ok_or(tracker::INVALID_ITEMS)?;
+        // An item that was put back has no time.
+        Ok(SavedItem { due: (due > 0).then_some(due), ..SavedItem::of(item.value()) })
     }
 }
 

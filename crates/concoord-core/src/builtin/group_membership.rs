@@ -16,7 +16,7 @@ use super::table::{Table, TableItem};
 use super::tracker;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
+use crate::object::{Container, Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.membership.Membership";
@@ -83,6 +83,14 @@ fn notify(change: &str, member: &StoredValue, context: &mut Context<'_>) {
 impl Object for MembershipObject {
     fn interface(&self) -> &'static Interface {
         &INTERFACE
+    }
+
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        Vec::new()
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(&self.members)
     }
 
     fn sends_changes(&self) -> bool {

@@ -14,7 +14,7 @@ use super::queue::{empty, wait_timeout_ms};
 use super::stored_value::StoredValue;
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Seconds};
+use crate::object::{BoundCall, Container, ListedItem, SavedItem, Seconds};
 use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
@@ -179,6 +179,14 @@ impl Object for LockingQueue {
         &INTERFACE
     }
 
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        Vec::new()
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(self)
+    }
+
     fn sends_changes(&self) -> bool {
         true
     }
@@ -316,3 +324,26 @@ impl Object for LockingQueue {
 
 #[cfg(test)]
 mod tests;
+
+impl Container for LockingQueue {
+    fn size(&self) -> usize {
+        self.leased.len() + self.free.len()
+    }
+
+    fn listed(&self, start: usize) -> Box<dyn Iterator<Item = ListedItem<'_>> + '_> {
+        let items = self.leased.values().map(|lease| &lease.item).chain(self.free.values());
+        Box::new(items.skip(start).map(|item| ListedItem::Encoded(item.into())))
+    }
+
+    fn saved(&self, records: &[(Bytes, Bytes)]) -> Result<SavedItem, RestoreError> {
+        let mut one = Self::default();
+        let state = one.save(&mut Vec::new());
+        one.load(&state, &mut records.iter().cloned())?;
+        if let Some((token, Lease { session, item, .. })) = one.leased.pop_first() {
+            let (session, timer) = (Some(session), Some(token));
+            return Ok(SavedItem { session, timer, ..SavedItem::of(item.value()) });
+        }
+        let (_, item) = one.free.pop_first().ok_or(tracker::INVALID_ITEMS)?;
+        Ok(SavedItem::of(item.value()))
+    }
+}

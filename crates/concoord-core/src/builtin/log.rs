@@ -13,7 +13,7 @@ use super::stored_value::StoredValue;
 use super::tracker;
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
+use crate::object::{Container, Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.log.Log";
@@ -75,6 +75,14 @@ fn number(call: &BoundCall<'_>, at: usize) -> Result<u64, Exception> {
 impl Object for LogObject {
     fn interface(&self) -> &'static Interface {
         &INTERFACE
+    }
+
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        vec![("first", self.first.into())]
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(&self.entries)
     }
 
     fn sends_changes(&self) -> bool {

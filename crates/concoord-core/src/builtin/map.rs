@@ -18,7 +18,7 @@ use super::stored_value::{Key, StoredValue, key_error};
 use super::table::{Before, Table, TableItem};
 use super::tracker;
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Seconds};
+use crate::object::{BoundCall, Container, Seconds};
 use crate::object::{Context, ItemChange, Items, Object, Output, Reply, TransactionPhase, Undo};
 
 /// The name of the class.
@@ -235,6 +235,14 @@ fn items(call: &BoundCall<'_>) -> Result<Vec<(Key, StoredValue)>, Exception> {
 impl Object for Map {
     fn interface(&self) -> &'static Interface {
         &INTERFACE
+    }
+
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        Vec::new()
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(&self.entries)
     }
 
     fn sends_changes(&self) -> bool {

@@ -28,6 +28,10 @@ impl SortKey {
         StoredValue::of(value).map(|_| Self(value.clone()))
     }
 
+    pub(crate) const fn value(&self) -> &Value {
+        &self.0
+    }
+
     pub(crate) fn into_value(self) -> Value {
         self.0
     }

@@ -13,7 +13,7 @@ use super::queue::{ItemStore, Queue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
 use crate::object::BoundCall;
-use crate::object::{Context, ItemChange, Items, Output};
+use crate::object::{Container, Context, ItemChange, Items, ListedItem, Output};
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.priorityqueue.PriorityQueue";
@@ -39,6 +39,10 @@ pub(crate) struct ByPriority {
 
 impl ItemStore for ByPriority {
     type Item = SortKey;
+
+    fn container(&self) -> &dyn Container {
+        self
+    }
 
     fn interface() -> &'static Interface {
         static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -84,6 +88,16 @@ impl ItemStore for ByPriority {
             Ok(())
         })?;
         Ok(Self { items, put, tracker })
+    }
+}
+
+impl Container for ByPriority {
+    fn size(&self) -> usize {
+        self.items.len()
+    }
+
+    fn listed(&self, start: usize) -> Box<dyn Iterator<Item = ListedItem<'_>> + '_> {
+        Box::new(self.items.iter().skip(start).map(|(item, _)| ListedItem::Decoded(item.value())))
     }
 }
 

@@ -14,7 +14,7 @@ use super::sequence::Sequence;
 use super::stored_value::StoredValue;
 use super::tracker;
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Seconds};
+use crate::object::{BoundCall, Container, Seconds};
 use crate::object::{Context, ItemChange, Items, Object, Output, Reply};
 
 /// The name of the class.
@@ -52,6 +52,9 @@ pub(crate) trait ItemStore: Default + Send + Serialize + DeserializeOwned {
 
     /// Returns the number of items, including those that are not available yet.
     fn len(&self) -> usize;
+
+    /// Returns the items as operators see them.
+    fn container(&self) -> &dyn Container;
 
     /// Returns the time of the clock at which the next item becomes available, if items have a
     /// delay.
@@ -96,6 +99,10 @@ pub(crate) struct Fifo(Sequence);
 
 impl ItemStore for Fifo {
     type Item = StoredValue;
+
+    fn container(&self) -> &dyn Container {
+        &self.0
+    }
 
     fn interface() -> &'static Interface {
         static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
@@ -289,6 +296,14 @@ fn full() -> Exception {
 impl<S: ItemStore> Object for Queue<S> {
     fn interface(&self) -> &'static Interface {
         S::interface()
+    }
+
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        vec![("maxsize", self.maxsize.into()), ("unfinished", self.unfinished.into())]
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(self.items.container())
     }
 
     fn sends_changes(&self) -> bool {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::stored_value::StoredValue;
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{ItemChange, Items};
+use crate::object::{Container, ItemChange, Items, ListedItem};
 
 /// The position of the first value when all are saved. It leaves room in both directions.
 const START: u64 = 1 << 63;
@@ -85,5 +85,15 @@ impl Sequence {
             Ok(())
         })?;
         Ok(Self { values, front, tracker })
+    }
+}
+
+impl Container for Sequence {
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn listed(&self, start: usize) -> Box<dyn Iterator<Item = ListedItem<'_>> + '_> {
+        Box::new(self.values.iter().skip(start).map(|value| ListedItem::Encoded(value.into())))
     }
 }

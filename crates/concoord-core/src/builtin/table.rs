@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use concoord_protocol::call::SessionId;
-use concoord_protocol::value::Exception;
+use concoord_protocol::value::{Exception, Value};
 use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Context, ItemChange, Items};
+use crate::object::{BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem};
 
 /// Maximum bytes of an id that is saved within the key of its entry.
 const SHORT_ID_BYTES_MAX: usize = 256;
@@ -387,5 +387,35 @@ impl<T: TableItem> Table<T> {
             self.owned.remove(&(owner, number));
             context.free(owner);
         }
+    }
+}
+
+impl<T: TableItem> Container for Table<T> {
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn listed(&self, start: usize) -> Box<dyn Iterator<Item = ListedItem<'_>> + '_> {
+        let before = self.order.keys().nth(start).map_or(u64::MAX, |number| number - 1);
+        // A table without values is a set.
+        Box::new(self.after(before).map(|(_, key, item)| match item.value() {
+            value if value.is_empty() => ListedItem::Encoded(key.into()),
+            value => ListedItem::Entry(key.into(), value),
+        }))
+    }
+
+    fn find(&self, key: &Value) -> Option<Bytes> {
+        self.get(&Key::of(key).ok()?).map(T::value)
+    }
+
+    fn saved(&self, records: &[(Bytes, Bytes)]) -> Result<SavedItem, RestoreError> {
+        let one = Self::load(&tracker::encode(&0_u64), &mut records.iter().cloned())?;
+        let (id, entry) = one.entries.first_key_value().ok_or(tracker::INVALID_ITEMS)?;
+        let key = entry.key(id).value();
+        let item = match Value::decode(&entry.item.value()) {
+            Ok(value) => SavedItem { key: Some(key), ..SavedItem::of(value) },
+            Err(_) => SavedItem::of(key),
+        };
+        Ok(SavedItem { session: entry.owner, timer: Some(entry.number), ..item })
     }
 }

@@ -13,11 +13,8 @@ use serde::de::DeserializeOwned;
 
 use super::stored_value::StoredValue;
 use crate::error::RestoreError;
+pub(crate) use crate::object::INVALID_ITEMS;
 use crate::object::{ItemChange, Items};
-
-/// The error for items that no container has saved.
-pub(crate) const INVALID_ITEMS: RestoreError =
-    RestoreError::InvalidObject(postcard::Error::DeserializeBadEncoding);
 
 /// The unsaved changes of the items of a container, whose keys have details of the type `D`.
 ///

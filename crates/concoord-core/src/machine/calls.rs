@@ -11,6 +11,7 @@ use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{EncodedOrigin, HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::Search;
+use concoord_protocol::state_part::StatePart;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 
 use super::applying::{Applying, outcome_of, raised};
@@ -150,7 +151,12 @@ pub(super) fn read(
         Ok(Target::Operation(operation, class)) => match Arguments::decode(&call.arguments) {
             Ok(_) if needs_worker(state, operation, class) => return None,
             Ok(arguments) => {
-                outcome_of(query(state, objects, (operation, class), &call.object, &arguments))
+                let result = query(state, objects, (operation, class), &call.object, &arguments);
+                outcome_of(if queries::wants_waits(state, call) {
+                    result.map(|described| queries::with_timers(state, &call.object, described))
+                } else {
+                    result
+                })
             }
             Err(error) => Outcome::Refused(Refusal::Malformed(error.to_string())),
         },
@@ -290,6 +296,9 @@ fn hosted_step(state: &State, class: FoundClass<'_>, call: Call) -> HostedStep {
 
 /// Whether an operation depends on which hosted objects exist. Only the worker knows that.
 fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_>>) -> bool {
+    if operation == Operation::Inspect {
+        return class.is_some_and(FoundClass::is_hosted);
+    }
     let concerns_hosted = if matches!(
         operation,
         Operation::ListObjects | Operation::ListClasses | Operation::GetSchemas
@@ -340,11 +349,22 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
             let search = Search::from_arguments(&arguments);
             return Query::Names(queries::find(state, objects, &search), search.limit);
         }
+        let (missing, clock_start_ms) = (raised(queries::no_object(name)), state.clock_start_ms());
+        if operation == Operation::Inspect {
+            let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+            return match StatePart::from_arguments(&arguments) {
+                Ok(part) => Query::State(part, missing, clock_start_ms),
+                Err(error) => Query::Describe(raised(error.clone()), raised(error)),
+            };
+        }
         // The read may have waited for an upgrade that has removed the class.
         let class = state.catalog.find(&name.class, objects.classes(), state.view.version);
         let class = class.ok_or_else(|| queries::no_object(name));
         let described = class.and_then(|class| queries::describe(state, objects, class, name));
-        Query::Describe(outcome_of(described), raised(queries::no_object(name)))
+        if described.is_ok() && queries::wants_waits(state, &call) {
+            return Query::Waits(outcome_of(described), missing, clock_start_ms);
+        }
+        Query::Describe(outcome_of(described), missing)
     });
     let class = state.catalog.resolve(&name.class).to_owned();
     let call = method_call(state, &class, call);
@@ -444,6 +464,9 @@ fn query(
 ) -> Result<Value, Exception> {
     match operation {
         (Operation::Describe, Some(class)) => queries::describe(state, objects, class, object),
+        (Operation::Inspect, Some(class)) => {
+            objects.inspect(state.find(object), class, &StatePart::from_arguments(arguments)?)
+        }
         (Operation::ListObjects, _) => {
             Ok(queries::pairs(queries::find(state, objects, &Search::from_arguments(arguments))))
         }

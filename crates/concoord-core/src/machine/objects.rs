@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
+use concoord_protocol::state_part::StatePart;
 use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value};
 
 use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
+use super::inspection;
 use super::records::{Loading, Saving};
 use super::state::State;
 use super::stored_objects::{self, Instances};
@@ -86,6 +88,20 @@ impl Objects {
         }
         let found = self.get(id).map(Object::describe);
         found.or_else(|| Some(self.fresh(class.name())?.describe())).unwrap_or_default()
+    }
+
+    /// Shows a part of the state of an object. If it does not exist, shows a new one of that class.
+    pub(super) fn inspect(
+        &self,
+        id: Option<ObjectId>,
+        class: FoundClass<'_>,
+        part: &StatePart,
+    ) -> Result<Value, Exception> {
+        let show = |object: &dyn Object| inspection::show(object, class, part);
+        match self.get(id) {
+            Some(object) => show(object),
+            None => show(&*self.fresh(class.name()).expect("a replica that lacks a class stops")),
+        }
     }
 
     /// Whether objects of that class send changes. Those of hosted classes do.

@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use concoord_protocol::call::{ObjectName, SessionId};
+use concoord_protocol::call::{Call, ObjectName, Outcome, SessionId};
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::message::Listed;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::search::{self, Search};
 use concoord_protocol::value::{Arguments, Exception, Value};
 
+use super::applying::outcome_of;
 use super::catalog::FoundClass;
 use super::directory::ObjectId;
 use super::objects::Objects;
@@ -19,7 +21,7 @@ use super::state::State;
 use super::version1;
 use super::waits::Since;
 
-/// Maximum listed holders of one object, and maximum listed waiters.
+/// Maximum listed holders of one object. The same limit applies to its waiters and its timers.
 const LISTED_MAX: usize = 100;
 
 /// Maximum objects in one reply.
@@ -132,6 +134,52 @@ pub(super) fn describe(
     Ok(as_dict(fields))
 }
 
+/// Whether a call asks for a description with timers, and may get one: it bypasses the log.
+pub(super) fn wants_waits(state: &State, call: &Call) -> bool {
+    call.method == Operation::Describe.method()
+        && call.received.is_empty()
+        && !version1::describes_no_waits(state)
+        && Arguments::decode(&call.arguments).is_ok_and(|it| it.positional == [true.into()])
+}
+
+/// Adds the first timers of an object of this process to its description.
+pub(super) fn with_timers(state: &State, name: &ObjectName, described: Value) -> Value {
+    let mut timers: Vec<_> =
+        state.find(name).into_iter().flat_map(|id| state.waits.timers(id)).collect();
+    let count = timers.len();
+    if count > LISTED_MAX {
+        timers.select_nth_unstable(LISTED_MAX);
+        timers.truncate(LISTED_MAX);
+    }
+    timers.sort_unstable();
+    let timers = timers.into_iter().map(|(due, number)| {
+        let due = (state.clock_start_ms() as f64 + due as f64) / 1000.0;
+        as_dict([("due", Value::Float(due)), ("number", number.into())])
+    });
+    let Value::Map(mut fields) = described else { return described };
+    fields.push(("timers".into(), Value::List(timers.collect())));
+    fields.push(("timer_count".into(), count.into()));
+    Value::Map(fields)
+}
+
+/// Completes a description from the worker, which knows only the `session` of each holder and waiter.
+pub(super) fn name_parties(state: &State, described: Outcome) -> Outcome {
+    let Outcome::Returned(encoded) = &described else { return described };
+    let Ok(Value::Map(mut fields)) = Value::decode(encoded) else { return described };
+    for (key, list) in &mut fields {
+        let (Value::Str(key), Value::List(parties)) = (key, list) else { continue };
+        for party in parties.iter_mut().filter(|_| key == "holders" || key == "waiters") {
+            if let Value::Map(known) = party
+                && let Some(session) = known.first().and_then(|(_, session)| session.to())
+            {
+                let origin = origin_fields(state, SessionId(session));
+                known.splice(..0, origin.map(|(key, value)| (key.into(), value)));
+            }
+        }
+    }
+    outcome_of(Ok(Value::Map(fields)))
+}
+
 pub(super) fn no_object(name: &ObjectName) -> Exception {
     Exception::builtin("LookupError", format!("there is no {name}"))
 }
@@ -183,16 +231,20 @@ fn describe_all(state: &State, mut sessions: Vec<(Since, SessionId)>) -> Value {
 }
 
 fn describe_party(state: &State, session: SessionId, since: Since) -> Value {
+    let since = Value::Float(since.time_ms as f64 / 1000.0);
+    let own = [("session", session.0.into()), ("since", since)];
+    as_dict(origin_fields(state, session).into_iter().chain(own))
+}
+
+fn origin_fields(state: &State, session: SessionId) -> [(&'static str, Value); 4] {
     let origin = state.sessions.origin(session).cloned().unwrap_or_default();
     let address = origin.address.map(|address| Value::Str(address.to_string()));
-    as_dict([
+    [
         ("host", Value::Str(origin.host)),
         ("process", u64::from(origin.process).into()),
         ("program", Value::Str(origin.program)),
         ("address", address.unwrap_or(Value::None)),
-        ("session", session.0.into()),
-        ("since", Value::Float(since.time_ms as f64 / 1000.0)),
-    ])
+    ]
 }
 
 /// A dict with these keys.

@@ -129,6 +129,11 @@ impl State {
         }
     }
 
+    /// Returns the time at which the clock would have been 0, in milliseconds since 1970.
+    pub(super) const fn clock_start_ms(&self) -> i64 {
+        self.time_ms.wrapping_sub(self.clock_ms).cast_signed()
+    }
+
     /// Returns the time of the last step.
     pub(super) const fn now(&self) -> Since {
         Since { step: self.step, time_ms: self.time_ms }

@@ -115,6 +115,11 @@ pub(super) fn sends_bare_calls(state: &State) -> bool {
     !state.has_store()
 }
 
+/// Whether a description lacks timers, and the holders and waiters of hosted objects.
+pub(super) fn describes_no_waits(state: &State) -> bool {
+    !state.has_store()
+}
+
 /// Whether an object can be watched although it sends no changes.
 pub(super) fn watches_anything(state: &State) -> bool {
     !state.has_store()

@@ -163,6 +163,11 @@ impl Waits {
         self.by_object.range(calls).map(|(_, call)| *call).collect()
     }
 
+    /// Returns the timers of an object: when each is due, and its number.
+    pub(super) fn timers(&self, object: ObjectId) -> impl Iterator<Item = (u64, u64)> {
+        self.timers.range((object, 0)..=(object, u64::MAX)).map(|((_, timer), at)| (*at, *timer))
+    }
+
     /// Whether the object has no parked calls and no timers.
     pub(super) fn is_idle(&self, object: ObjectId) -> bool {
         let calls = (object, CallId::default())..=(object, LAST_CALL);

@@ -10,6 +10,7 @@ use crate::classes::ClassList;
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
 use crate::operation::Operation;
+use crate::state_part::StatePart;
 use crate::version::Version;
 
 /// Names a snapshot that a worker writes: who needs it, and the number that this one gave it.
@@ -197,6 +198,12 @@ pub enum Query {
     Classes(ClassList),
     /// The result of [`Operation::GetSchemas`].
     Schemas,
+    /// A part of the state of the object, or the outcome if it does not exist. The number is
+    /// the time at which the clock of the log would have been 0, in milliseconds since 1970.
+    State(StatePart, Outcome, i64),
+    /// As [`Query::Describe`], but the worker adds the timers, holders and waiters. The number is
+    /// that of [`Query::State`].
+    Waits(Outcome, Outcome, i64),
 }
 
 /// A part of a list of names.
@@ -321,7 +328,7 @@ impl HostedStep {
             return Some(object);
         }
         let has_many = matches!(self, Self::Transaction(..))
-            || matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..)));
+            || matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..) | Query::State(..) | Query::Waits(..)));
         self.call().filter(|_| !has_many).map(|call| &call.object)
     }
 
@@ -334,7 +341,7 @@ impl HostedStep {
             | Self::WithoutCreation(MethodCall { object, .. }, _)
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
-                Query::Describe(..) => Some(&mut call.object),
+                Query::Describe(..) | Query::State(..) | Query::Waits(..) => Some(&mut call.object),
                 Query::Names(..) | Query::Classes(_) | Query::Schemas => None,
             },
             Self::RemoveClass(_)

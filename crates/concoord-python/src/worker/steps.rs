@@ -1,6 +1,7 @@
 //! Runs steps and reads with the Python part of a worker.
 
 mod inner_calls;
+mod inspecting;
 
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
@@ -251,6 +252,15 @@ impl<'py> Host<'py> {
             Query::Describe(described, missing) => {
                 let exists = host.call_method1("exists", self.key(&call.object))?.is_truthy()?;
                 return Ok(if exists { described } else { missing }.clone());
+            }
+            Query::State(part, missing, clock_start_ms) => {
+                return Ok(self
+                    .state(call, part, *clock_start_ms)
+                    .unwrap_or_else(|| missing.clone()));
+            }
+            Query::Waits(described, missing, clock_start_ms) => {
+                let completed = self.with_waits(call, described, *clock_start_ms);
+                return Ok(completed.unwrap_or_else(|| missing.clone()));
             }
             Query::Schemas => return Ok(self.outcome(host.call_method0("json_schemas"))),
             Query::Classes(list) => {

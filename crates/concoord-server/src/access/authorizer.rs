@@ -143,7 +143,9 @@ impl Authorizer {
             Access::Public => {}
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
             Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
-            Access::Reset => self.check_right(Right::Admin, &call.object, &call.method)?,
+            Access::Reset | Access::Inspect => {
+                self.check_right(Right::Admin, &call.object, &call.method)?;
+            }
             Access::List if call.method == Operation::ListObjects.method() => {
                 self.check_search(call)?;
             }

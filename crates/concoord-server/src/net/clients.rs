@@ -287,7 +287,7 @@ impl Clients {
                     self.audit_call(identity, source, inner);
                 }
             }
-            Access::Public | Access::Read | Access::Write | Access::List => {}
+            Access::Public | Access::Read | Access::Inspect | Access::Write | Access::List => {}
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use concoord_protocol::classes::{ClassChanges, ClassList, UpgradeRequest};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::state_part::{PathStep, StatePart};
 use concoord_server::client::{CallOptions, Error};
 use concoord_server::{
     Arguments, BoundCall, CallId, Context, Exception, INIT, Interface, Method, Node, NodeConfig,
@@ -242,4 +243,27 @@ fn calls_of_a_local_client_take_effect_once_while_its_replica_joins_again() {
         until("a new incarnation", || incarnation() != first);
     });
     assert_eq!(counter.health().losses, 0);
+}
+
+#[test]
+fn state_has_the_fields_that_serde_sees() {
+    let site = Site::new();
+    let stock = || Stock { left: 3, waiting: (0..150).map(|_| CallId::default()).collect() };
+    let node = serving(site.alone(0).class(stock));
+    let client = client(&node);
+    let show = |path: &[&str], offset, key: &str| {
+        let path = path.iter().map(|name| PathStep::Name((*name).into())).collect();
+        let part = StatePart { path, offset }.to_arguments();
+        let Value::Map(node) = client.call(Operation::Inspect.method(), &part)? else { panic!() };
+        Ok(node.into_iter().find(|(name, _)| *name == key.into()).map_or(Value::None, |it| it.1))
+    };
+    assert_eq!(show(&[], 0, "type"), Ok("Stock".into()));
+    assert_eq!(show(&["left"], 0, "text"), Ok("3".into()));
+    assert_eq!(show(&["waiting"], 0, "size"), Ok(150.into()));
+    assert_eq!(show(&["waiting"], 20, "next"), Ok(120.into()));
+    assert_eq!(show(&["waiting"], 50, "next"), Ok(Value::None));
+    assert_eq!(show(&["waiting", "149"], 0, "text"), Ok("CallId(session: 0, sequence: 0)".into()));
+    for path in [&["waiting", "150"][..], &["left", "0"], &["other"]] {
+        assert!(raised(show(path, 0, "text")).contains("nothing at this path"));
+    }
 }

@@ -357,12 +357,13 @@ impl Calls {
             }
         }
         // In the log of version 1, a list would also have the objects that are only watched.
-        let received =
-            if operation.is_some_and(|it| it.must_bypass_log() || it == Operation::ListObjects) {
-                Vec::new()
-            } else {
-                self.take_unacknowledged(acked)
-            };
+        // In any log, a description would lack the timers.
+        let differs = matches!(operation, Some(Operation::ListObjects | Operation::Describe));
+        let received = if differs || operation.is_some_and(Operation::must_bypass_log) {
+            Vec::new()
+        } else {
+            self.take_unacknowledged(acked)
+        };
         let sent = SentCall {
             ticket,
             runs_if_abandoned: new_call.runs_if_abandoned,

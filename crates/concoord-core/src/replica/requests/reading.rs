@@ -112,6 +112,7 @@ impl Requests {
         let Some(read) = self.reads.hosted_ended(number) else { return };
         let Some(replies) = self.connections.replies(read.connection) else { return };
         replies.hosted_ended();
+        let outcome = if read.is_description { machine.name_parties(outcome) } else { outcome };
         replies.send(read.connection, (read.sequence, outcome), actions);
         self.connections.discharge(read.connection, read.bytes);
         self.run_waiting_reads(read.connection, machine, actions);

@@ -29,6 +29,7 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, ConnectionId, SessionId};
 use concoord_protocol::limits::HOSTED_READS_BYTES_MAX;
 use concoord_protocol::message::HostedCall;
+use concoord_protocol::operation::Operation;
 
 use crate::machine::Machine;
 
@@ -87,6 +88,8 @@ pub(super) struct HostedRead {
     pub(super) sequence: u64,
     /// Bytes of the arguments.
     pub(super) bytes: usize,
+    /// Whether the result lists sessions, whose origins the worker does not know.
+    pub(super) is_description: bool,
 }
 
 impl Reads {
@@ -156,9 +159,11 @@ impl Reads {
             && let Some((connection, call)) = self.waiting.pop_front()
         {
             let (sequence, bytes) = (call.sequence, call.arguments.len());
+            let is_description = call.method == Operation::Describe.method();
             let read = machine.hosted_read(call);
             self.hosted_bytes += bytes + READ_BYTES;
-            self.hosted.insert(read.number, HostedRead { connection, sequence, bytes });
+            self.hosted
+                .insert(read.number, HostedRead { connection, sequence, bytes, is_description });
             calls.push(read);
         }
         calls

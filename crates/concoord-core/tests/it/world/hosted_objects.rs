@@ -110,11 +110,11 @@ impl HostedObjects {
     /// Completes the result of an operation on that object.
     pub(super) fn answer(&self, object: &ObjectName, query: &Query) -> Outcome {
         let value = match query {
-            Query::Describe(described, missing) => {
+            Query::Describe(described, missing) | Query::Waits(described, missing, _) => {
                 let exists = self.names.contains(&name_of(object));
                 return if exists { described } else { missing }.clone();
             }
-            Query::Schemas => Value::None,
+            Query::Schemas | Query::State(..) => Value::None,
             Query::Classes(list) => {
                 let mut list = list.clone();
                 for class in list.classes.iter_mut().filter(|it| it.kind == ClassKind::Hosted) {

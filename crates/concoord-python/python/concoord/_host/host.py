@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
-from concoord._host import determinism
+from concoord._host import determinism, inspection
 from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.classes import CANCELLED_HOOK
@@ -51,6 +51,17 @@ class Host(abc.ABC):
     @abc.abstractmethod
     def _replace(self, key: Key, instance: Any) -> None:
         """Replace the object that was entered. `None` removes it."""
+
+    @abc.abstractmethod
+    def _timers(self, key: Key) -> list[Timer]:
+        """Return the timers of an object that exists, in the order in which they are due."""
+
+    def show_state(self, key: Key, clock_start_ms: int, path: list[str | int], offset: int) -> Any:
+        """Return a part of the state of an object, or `None` if there is no such object."""
+        instance = self._peek(key) if key[0] in self._classes else None
+        if instance is None:
+            return None
+        return inspection.state(instance, self._timers(key), clock_start_ms, path, offset)
 
     def set_version(self, version: int, /) -> None:
         """Follow the rules of this cluster version from now on."""

@@ -16,7 +16,7 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism
+from concoord._host import determinism, inspection
 from concoord._host import waits as _waits
 from concoord._host.classes import LOST_HOOK
 from concoord._host.due_objects import DueObjects
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from concoord._host.host import Step
     from concoord._host.object_waits import ObjectWaits
     from concoord._host.state import Pipe
-    from concoord._host.waits import Key
+    from concoord._host.waits import Key, Timer
 
 TIMERS_MAX = 500
 """So many timers fire at the beginning of an entry. The others wait for the next one."""
@@ -308,6 +308,13 @@ class StoreHost(Host):
         start = b"" if after is None else OBJECT + after.encode() + b"\0"
         return self._objects.names(class_name, start, count, prefix)
 
+    def show_waits(self, key: Key, clock_start_ms: int) -> dict[str, Any] | None:
+        """Return the timers, holders and waiters of an object, or `None` if there is none."""
+        loaded = self._objects.find(key)
+        if loaded is None or loaded.instance is None:
+            return None
+        return inspection.waits(loaded.waits, clock_start_ms)
+
     def count(self, class_name: str) -> int:
         """Return the number of objects of a class."""
         return self._objects.header(class_name).count
@@ -436,6 +443,10 @@ class StoreHost(Host):
     def _peek(self, key: Key) -> Any:
         loaded = self._objects.find(key)
         return None if loaded is None else loaded.instance
+
+    def _timers(self, key: Key) -> list[Timer]:
+        loaded = self._objects.find(key)
+        return [] if loaded is None else inspection.timers_of(loaded.waits)
 
     def _replace(self, key: Key, instance: Any) -> None:
         self._objects.replace(key, instance)

@@ -218,6 +218,9 @@ class BlockHost(Host):
     def _peek(self, key: Key) -> Any:
         return self._objects.get(key)
 
+    def _timers(self, key: Key) -> list[Timer]:
+        return [timer for timer in _waits.current().timers if timer.key == key]
+
     def _replace(self, key: Key, instance: Any) -> None:
         if instance is None:
             self._objects.pop(key, None)
