@@ -19,6 +19,7 @@ mod dns;
 #[cfg(feature = "dns")]
 mod dns_options;
 mod exit;
+mod export;
 mod force_solo;
 #[cfg(feature = "gateway")]
 mod gateway;
@@ -124,6 +125,8 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// Write the objects of a cluster or a backup as JSON Lines
+    Export(export::Options),
     /// Copy or rotate the cluster key, and create or revoke tokens for programs
     #[command(subcommand)]
     Key(key::Command),
@@ -213,6 +216,7 @@ fn run(
         Some(Command::Members(options)) => members::run(&options),
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
+        Some(Command::Export(options)) => export::run(&options),
         Some(Command::Call(options)) => call::run(&options),
         Some(Command::Classes(options)) => classes::run(&options),
         Some(Command::Objects(options)) => objects::run(&options),

@@ -1,8 +1,9 @@
 //! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
 
-mod backup_io;
+pub(crate) mod backup_io;
 
-use std::io::{self, BufWriter};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use super::replica_connection::ReplicaConnection;
 use super::time_text::utc;
 
 /// Maximum bytes of one write of the file.
-const BUFFER_BYTES: usize = 256 << 10;
+pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -114,16 +115,42 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
 }
 
 /// Requests a backup from a replica, writes it, and prints its description.
-#[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 fn save(options: &Save) -> Result<(), Failure> {
     let file = options.file.as_path();
     let unwritten = |error| not_written(file, &error);
     let output = BackupOutput::open(file).map_err(unwritten)?;
     let print = if output.is_standard_output() { note_result } else { say_result };
-    let mut connection = ReplicaConnection::open(&options.cluster.bootstrap(), options.timeout)?;
+    let (key_file, mut signer) = (options.cluster.credentials()?.path(), None);
+    let sign = || {
+        let keys = KeyStore::load(&key_file).map_err(|error| {
+            note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
+        });
+        let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
+        signer = key.map(|key| key.public().id());
+        Signed::new(key, BufWriter::with_capacity(BUFFER_BYTES, output))
+    };
+    let (metadata, snapshot, object, signed) =
+        download(&options.cluster, options.timeout, file, sign)?;
+    finish(signed).map_err(unwritten)?;
+    let shown = describe(&metadata, &snapshot, object, signer)?;
+    print(options.json, &shown, &fields(&shown));
+    Ok(())
+}
+
+/// Requests a backup from a replica, and writes it to what `open` returns once it arrives. Returns
+/// its metadata, its state, the bytes of its object, and the writer. Errors name `file`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
+pub(crate) fn download<W: Write>(
+    cluster: &ClusterOptions,
+    timeout: Duration,
+    file: &Path,
+    open: impl FnOnce() -> W,
+) -> Result<(SnapshotMetadata, Snapshot, Option<u64>, W), Failure> {
+    let unwritten = |error| not_written(file, &error);
+    let mut connection = ReplicaConnection::open(&cluster.bootstrap(), timeout)?;
     connection.send(&Request::Backup).map_err(broken)?;
     let (metadata, header) = loop {
-        match connection.receive(options.timeout).map_err(broken)? {
+        match connection.receive(timeout).map_err(broken)? {
             Answer::Backup(metadata, header) => break (metadata, header),
             Answer::Admin(AdminResponse::Refused(reason)) => {
                 return Err(Failure::new(Exit::Refused, reason));
@@ -136,19 +163,12 @@ fn save(options: &Save) -> Result<(), Failure> {
         return Err(Failure::failed("the replica announced an invalid size of the backup"));
     };
 
-    let keys = KeyStore::load(&options.cluster.credentials()?.path()).map_err(|error| {
-        note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
-    });
-    let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
-
-    let buffer = BufWriter::with_capacity(BUFFER_BYTES, output);
-    let signed = Signed::new(key, buffer);
-    let mut writer = Writer::begin(&metadata, &header, signed).map_err(unwritten)?;
+    let mut writer = Writer::begin(&metadata, &header, open()).map_err(unwritten)?;
     let progress = progress(bytes);
     // The description at the end needs the state, but not the object, which may be large.
     let mut state = BytesMut::new();
     while progress.position() < bytes {
-        if let Answer::Part(part) = connection.receive(options.timeout).map_err(broken)? {
+        if let Answer::Part(part) = connection.receive(timeout).map_err(broken)? {
             writer.push(&part).map_err(unwritten)?;
             let left = usize::try_from(header.state).unwrap_or(usize::MAX) - state.len();
             state.extend_from_slice(part.get(..left).unwrap_or(&part));
@@ -156,27 +176,24 @@ fn save(options: &Save) -> Result<(), Failure> {
         }
     }
     progress.finish_and_clear();
-    finish(writer).map_err(unwritten)?;
 
     let SnapshotHeader { index, term, object, .. } = header;
     let snapshot = Snapshot { index, term, state: state.freeze(), content: Content::Nothing };
-    let shown = describe(&metadata, &snapshot, object, key.map(|key| key.public().id()))?;
-    print(options.json, &shown, &fields(&shown));
-    Ok(())
+    Ok((metadata, snapshot, object, writer.end().map_err(unwritten)?))
 }
 
-fn finish(writer: Writer<Signed<BufWriter<BackupOutput>>>) -> io::Result<()> {
-    writer.end()?.finish()?.into_inner()?.finish()
+fn finish(signed: Signed<BufWriter<BackupOutput>>) -> io::Result<()> {
+    signed.finish()?.into_inner()?.finish()
 }
 
 /// Names a file in a message. `stream` is the standard stream that `-` stands for.
-fn name(file: &Path, stream: &str) -> String {
+pub(crate) fn name(file: &Path, stream: &str) -> String {
     if file == Path::new("-") { format!("standard {stream}") } else { file.display().to_string() }
 }
 
-fn not_written(file: &Path, error: &io::Error) -> Failure {
+pub(crate) fn not_written(file: &Path, error: &io::Error) -> Failure {
     if error.kind() == io::ErrorKind::InvalidData {
-        return Failure::failed("the backup was damaged during the transfer: save it again");
+        return Failure::failed("the backup was damaged during the transfer: try again");
     }
     Failure::failed(format!("{} can't be written: {error}", name(file, "output")))
 }
@@ -188,7 +205,7 @@ fn broken(error: io::Error) -> Failure {
             "the replica sent no backup in time: `concoord status` shows whether it has a quorum",
         );
     }
-    let message = format!("the connection to the replica broke ({error}): save the backup again");
+    let message = format!("the connection to the replica broke ({error}): try again");
     Failure::new(Exit::Unreachable, message)
 }
 
@@ -199,7 +216,16 @@ fn progress(bytes: u64) -> ProgressBar {
 }
 
 fn read(file: &Path, key_file: &Path) -> Result<BackupFile, Failure> {
-    let opened = open_input(file).map_err(BackupFileError::Unreadable).map(|file| {
+    check(open_input(file), &name(file, "input"), key_file)
+}
+
+/// Reads a backup, and checks its signature if the key file has that key. Errors use `name`.
+pub(crate) fn check(
+    opened: io::Result<File>,
+    name: &str,
+    key_file: &Path,
+) -> Result<BackupFile, Failure> {
+    let opened = opened.map_err(BackupFileError::Unreadable).map(|file| {
         // It shows each pass over the file: the check, and then the import.
         let bytes = file.metadata().map_or(0, |metadata| metadata.len());
         progress(bytes).with_finish(ProgressFinish::AndClear).wrap_read(file)
@@ -209,7 +235,7 @@ fn read(file: &Path, key_file: &Path) -> Result<BackupFile, Failure> {
             BackupFileError::Unreadable(_) | BackupFileError::Flawed(_) => Exit::Failed,
             BackupFileError::Changed => Exit::Refused,
         };
-        Failure::new(exit, format!("{} {error}", name(file, "input")))
+        Failure::new(exit, format!("{name} {error}"))
     })
 }
 

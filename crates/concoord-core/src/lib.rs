@@ -22,3 +22,5 @@ pub mod peer;
 pub mod raft;
 pub mod replica;
 pub mod state_tree;
+
+pub use self::machine::saved_objects;

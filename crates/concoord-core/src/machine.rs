@@ -28,6 +28,7 @@ mod queries;
 mod quota_rules;
 mod quota_state;
 mod records;
+pub mod saved_objects;
 pub(crate) mod session;
 mod state;
 mod stored_objects;

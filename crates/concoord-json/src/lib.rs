@@ -7,7 +7,9 @@
 //! A value that Python would refuse is an error. Any other keeps its spelling, since a cluster may
 //! have stored it so, and the client expects it back so. The replicas decide which are equal.
 
+mod complete;
 mod output;
+pub mod pickle;
 mod plain;
 
 use std::str::FromStr;
@@ -21,6 +23,7 @@ use num_bigint::BigInt;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value as Json};
 
+pub use self::complete::{fields, to_complete_json};
 pub use self::output::{AsJson, exception_to_json, to_json};
 pub use self::plain::AsPlainJson;
 

@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use concoord_protocol::value::{InstanceKind, Value};
+use concoord_protocol::value::{Instance, InstanceKind, Value};
 use serde_json::Value as Json;
 
 use super::DIGITS_MAX;
@@ -69,15 +69,7 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
         Value::Instance(it) if it.kind == InstanceKind::NamedTuple => {
             join(['[', ']'], it.values(), to, |item, to| write(item, place, to))
         }
-        // A type such as `HttpUrl` or `Path`.
-        Value::Instance(it)
-            if (it.module.starts_with("pydantic")
-                || matches!(&*it.module, "pathlib" | "ipaddress"))
-                && let [(name, root)] = it.fields.as_slice()
-                && name == "root" =>
-        {
-            write(root, place, to)
-        }
+        Value::Instance(it) if let Some(root) = root_of(it) => write(root, place, to),
         Value::Instance(it) => {
             let public = it.uncompared.iter().filter(|(name, _)| !name.starts_with('_'));
             join(['{', '}'], it.fields.iter().chain(public), to, |(name, item), to| {
@@ -86,6 +78,14 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
             })
         }
     }
+}
+
+/// Returns the value that stands for an instance of a type such as `HttpUrl` or `Path`.
+pub(crate) fn root_of(instance: &Instance) -> Option<&Value> {
+    let [(name, root)] = instance.fields.as_slice() else { return None };
+    let module = instance.module.as_str();
+    let is_wrapper = module.starts_with("pydantic") || matches!(module, "pathlib" | "ipaddress");
+    (is_wrapper && name == "root").then_some(root)
 }
 
 /// Writes a key. One that is no text becomes a text that contains its JSON.

@@ -35,5 +35,5 @@ pub use self::memory::Memory;
 pub use self::overlay::{Overlay, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
-pub use self::stream::{Export, Import, ImportError};
+pub use self::stream::{Export, Import, ImportError, Sections};
 pub use self::table::{Follower, LARGE_VALUE_BYTES, Summary, Table, Tables};

@@ -10,6 +10,7 @@
 //! version of the first item is the hash of its value, which protects the names of the tables.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -221,4 +222,62 @@ impl Import {
         let is_whole = self.begun.is_empty() && self.announced.as_ref() == Some(&view.summaries);
         if is_whole { Ok(view) } else { Err(ImportError::Invalid) }
     }
+}
+
+/// Where the records of a stream are, by their table and the first byte of their keys: the offset of
+/// the first one, and how many there are.
+#[derive(Debug, Default)]
+pub struct Sections(BTreeMap<String, BTreeMap<u8, (u64, u64)>>);
+
+impl Sections {
+    /// Reads a whole stream, and keeps none of its records.
+    ///
+    /// # Errors
+    /// If it can't be read, or its records are not those that it announces.
+    pub fn find(mut from: impl Read) -> io::Result<Self> {
+        let invalid = || io::Error::other(ImportError::Invalid);
+        let (_, start) = read_item(&mut from)?;
+        let summaries: BTreeMap<String, Summary> =
+            postcard::from_bytes(&start).map_err(|_| invalid())?;
+        let (mut offset, mut sections) = ((ITEM_BYTES + start.len()) as u64, Self::default());
+        for (table, summary) in summaries {
+            let of_table = sections.0.entry(table).or_default();
+            for _ in 0..summary.records {
+                let (key, value) = read_item(&mut from)?;
+                of_table.entry(key.first().copied().unwrap_or(0)).or_insert((offset, 0)).1 += 1;
+                offset += (ITEM_BYTES + key.len() + value.len()) as u64;
+            }
+        }
+        if from.read(&mut [0])? == 0 { Ok(sections) } else { Err(invalid()) }
+    }
+
+    /// Returns the keys and values of a section. `open` returns the stream from an offset on.
+    pub fn read<R: Read, F: Fn(u64) -> io::Result<R>>(
+        &self,
+        table: &str,
+        first_byte: u8,
+        open: F,
+    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> + use<R, F> {
+        let section = self.0.get(table).and_then(|table| table.get(&first_byte));
+        let ((offset, records), mut from) = (section.copied().unwrap_or_default(), None);
+        (0..records).map(move |_| match &mut from {
+            Some(from) => read_item(from),
+            None => read_item(from.insert(open(offset)?)),
+        })
+    }
+}
+
+/// Returns the key and the value of the next item.
+fn read_item(from: &mut impl Read) -> io::Result<(Bytes, Bytes)> {
+    let mut numbers = [0; ITEM_BYTES];
+    from.read_exact(&mut numbers)?;
+    let mut numbers = numbers.as_slice();
+    let [key, value] = [numbers.get_u32_le(), numbers.get_u32_le()].map(|length| length as usize);
+    // Beyond this size, memory is taken only for bytes that exist.
+    let mut bytes = Vec::with_capacity((key + value).min(BATCH_BYTES));
+    if from.take((key + value) as u64).read_to_end(&mut bytes)? < key + value {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let mut bytes = Bytes::from(bytes);
+    Ok((bytes.split_to(key), bytes))
 }

@@ -11,8 +11,8 @@ use concoord_core::format::snapshot_file;
 use concoord_os::{Destination, folder_of};
 use tempfile::NamedTempFile;
 
-/// The output of `snapshot save`.
-pub(super) enum BackupOutput {
+/// The output of `snapshot save` and `export`.
+pub(crate) enum BackupOutput {
     /// A regular file. Its replacement is created with the first bytes, so that an interrupted wait
     /// for the cluster leaves nothing behind. It is deleted unless it is finished.
     File { path: PathBuf, unfinished: Option<NamedTempFile> },
@@ -22,24 +22,32 @@ pub(super) enum BackupOutput {
 
 impl BackupOutput {
     /// Opens the output. A named pipe makes this wait for its reader.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        match Self::open_for_text(path)? {
+            Self::Stream(stream) => refuse_terminal(stream).map(Self::Stream),
+            file @ Self::File { .. } => Ok(file),
+        }
+    }
+
+    /// As [`BackupOutput::open`], but the output may be a terminal.
+    pub(crate) fn open_for_text(path: &Path) -> io::Result<Self> {
         let stream = match Destination::of(path)? {
             Destination::File(path) => return Ok(Self::File { path, unfinished: None }),
             Destination::Stream(path) => File::options().append(true).open(path)?,
             Destination::StandardOutput => duplicate(io::stdout())?,
         };
-        refuse_terminal(stream).map(Self::Stream)
+        Ok(Self::Stream(stream))
     }
 
     /// Returns whether text on standard output would end up in the backup.
-    pub(super) fn is_standard_output(&self) -> bool {
+    pub(crate) fn is_standard_output(&self) -> bool {
         let Self::Stream(stream) = self else { return false };
         let identity = |file: &File| file.metadata().ok().map(|it| (it.dev(), it.ino()));
         duplicate(io::stdout()).is_ok_and(|output| identity(&output) == identity(stream))
     }
 
     /// Persists the backup. A file gets its name now, which replaces an older backup at once.
-    pub(super) fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         match self {
             Self::File { path, unfinished } => {
                 let whole = unfinished.expect("a backup is never empty");
@@ -71,7 +79,7 @@ impl Write for BackupOutput {
 
 /// Opens the input of `snapshot restore` and `show`. They need its end first, which has the signature.
 /// So anything but a regular file is copied to a temporary one.
-pub(super) fn open_input(path: &Path) -> io::Result<File> {
+pub(crate) fn open_input(path: &Path) -> io::Result<File> {
     if path == Path::new("-") {
         return receive(duplicate(io::stdin())?);
     }

@@ -26,9 +26,9 @@
 //! Reading allocates memory for the state and the object only after their sizes were compared with
 //! the size of the file. Writing needs no second copy of them.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use concoord_protocol::limits::SNAPSHOT_METADATA_BYTES_MAX;
 use concoord_protocol::message::{SnapshotHeader, SnapshotMetadata};
 use serde::{Deserialize, Serialize};
@@ -292,9 +292,63 @@ pub fn read_metadata(from: &mut impl Read) -> Result<SnapshotMetadata, SnapshotE
 pub fn read_size(from: &mut impl Read) -> Result<u64, SnapshotError> {
     let mut from = Source { from, bytes: 0 };
     let (FileHeader { state, object, .. }, _) = from.header()?;
-    let with_checksums = |bytes: u64| bytes.saturating_add(4 * bytes.div_ceil(PART_BYTES as u64));
     let parts = [state, object.unwrap_or(0)].map(with_checksums);
     Ok(parts.into_iter().fold(from.bytes, u64::saturating_add))
+}
+
+/// Reads the object of a snapshot from any offset on. Several readers may share a file.
+pub struct ObjectReader<R> {
+    from: R,
+    /// The checksum of the header.
+    header: u32,
+    /// Where the first part of the object is in the file, and its number.
+    first: (u64, u64),
+    bytes: u64,
+    /// The offset of the byte after `part`.
+    offset: u64,
+    part: Bytes,
+}
+
+impl<R: Read + Seek> ObjectReader<R> {
+    /// Starts at an offset within the object.
+    ///
+    /// # Errors
+    /// If the header is not what was written.
+    pub fn new(mut from: R, offset: u64) -> io::Result<Self> {
+        from.rewind()?;
+        let mut source = Source { from: &mut from, bytes: 0 };
+        let (FileHeader { state, object, .. }, header) =
+            source.header().map_err(io::Error::other)?;
+        let start = source.bytes.saturating_add(with_checksums(state));
+        let first = (start, state.div_ceil(PART_BYTES as u64));
+        Ok(Self { from, header, first, bytes: object.unwrap_or(0), offset, part: Bytes::new() })
+    }
+}
+
+impl<R: Read + Seek> Read for ObjectReader<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if self.part.is_empty() && self.offset < self.bytes {
+            let (parts, skipped) =
+                (self.offset / PART_BYTES as u64, self.offset % PART_BYTES as u64);
+            let start = self.offset - skipped;
+            let size = (self.bytes - start).min(PART_BYTES as u64);
+            let place = self.first.0.saturating_add(with_checksums(start));
+            let bytes = self.from.seek(SeekFrom::Start(place))?;
+            let (mut source, mut part) = (Source { from: &mut self.from, bytes }, Vec::new());
+            source
+                .parts(self.header, &mut (self.first.1 + parts), size, |it| part.write_all(it))
+                .map_err(io::Error::other)?;
+            (self.part, self.offset) = (Bytes::from(part).slice(skipped as usize..), start + size);
+        }
+        let read = self.part.as_ref().read(to)?;
+        self.part.advance(read);
+        Ok(read)
+    }
+}
+
+/// Returns the bytes that the state or the object takes in the file.
+const fn with_checksums(bytes: u64) -> u64 {
+    bytes.saturating_add(4 * bytes.div_ceil(PART_BYTES as u64))
 }
 
 fn part_checksum(header: u32, number: u64, part: &[u8]) -> u32 {

@@ -7,6 +7,7 @@ import json
 import pickle
 import queue
 import random
+import re
 import runpy
 import shutil
 import signal
@@ -104,6 +105,31 @@ def stored(tmp_path, monkeypatch) -> Iterator[Stored]:
         yield stored
 
 
+def test_backup_is_exported_as_it_is_after_the_conversion(stored):
+    def export(*words: str) -> dict[tuple[str, str], list[dict]]:
+        objects: dict[tuple[str, str], list[dict]] = {}
+        for line in list(map(json.loads, stored.run("export", *words).splitlines()))[1:-1]:
+            objects.setdefault((line["class"], line["name"]), []).append(line)
+        return objects
+
+    old = export("--backup", "backup")
+    assert {cls for cls, _ in old} >= {it.removeprefix("-o") for it in CLASSES}
+    (depot,) = old["depot.Depot", NAMES[0]]
+    assert depot["state"]["parcels"]
+    for key, parcel in depot["state"]["parcels"].items():
+        assert (parcel["$class"], parcel["id"]) == ("depot.Parcel", key)
+    assert depot["timers"][0]["method"] == "_reminded"
+
+    stored.use_stored_python()
+    stored.restore()
+    stored.until(lambda: stored.status()["version"] > 1)
+    new = export("-b", stored.boot)
+    assert new["depot.Depot", NAMES[0]][0]["state"]["parcels"] == depot["state"]["parcels"]
+    assert new.keys() == old.keys()
+    for key, lines in old.items():
+        assert [it.get("value") for it in new[key]] == [it.get("value") for it in lines], key
+
+
 def test_data_folders_have_every_value_before_and_after_the_version_is_raised(stored):
     stored.use_stored_python()
     # Replica 0 was killed. While replica 2 is away, the cluster version stays.
@@ -114,6 +140,9 @@ def test_data_folders_have_every_value_before_and_after_the_version_is_raised(st
     assert text([parcel.id for parcel in shipped]) == RECORDED["last_shipped"]
     assert stored.compare()["version"] == 1
     assert stored.status()["quotas"] is None
+    show = "objects", "show", "depot.Depot", NAMES[0], "-b", stored.boot
+    assert "timer" not in stored.run(*show)
+    assert stored.run(*show, "--state", "--path", "<timers>.0.method") == "'_reminded'\n"
     assert stored.attempt("quota", "-b", stored.boot).returncode == 8
 
     stored.start([2], THIS_BUILD, *KEEP_SESSIONS)
@@ -217,7 +246,13 @@ def test_backup_gains_a_class(stored):
 
 def check_values(stored: Stored, gateway: Gateway) -> None:
     values = read_all(stored.session(), gateway)
-    assert {place: values.get(place) for place in RECORDED["values"]} == RECORDED["values"]
+    expected = RECORDED["values"]
+    # From version 2 on, the description of a hosted object has its parked calls and its holders.
+    if values["Depot in-log: described.parked"] != "0":
+        assert stored.status()["version"] > 1
+        added = re.compile(r"(Depot|Schedule|RateLimiter) .*described\.(parked|holders|waiters)")
+        expected = {place: it for place, it in expected.items() if not added.match(place)}
+    assert {place: values.get(place) for place in expected} == expected
 
 
 def check_continuation(stored: Stored, gateway: Gateway) -> None:

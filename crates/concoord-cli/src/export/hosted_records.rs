@@ -1,0 +1,97 @@
+//! Exports hosted objects from the pickles that a worker has written.
+//!
+//! The modules `records` and `version1` of the Python package's `_host` define their form.
+
+use std::collections::HashMap;
+use std::io;
+
+use concoord::{ObjectName, Value};
+use concoord_core::saved_objects::Records;
+use concoord_json::pickle::{Id, Pickle, Tree};
+
+use super::lines::{ExportError, Lines, as_object};
+
+/// The first byte of the key of an object. Its name follows.
+const OBJECT: u8 = b'o';
+
+/// Exports the objects of a class from its table.
+pub(super) fn of_table<'a>(
+    class: &str,
+    section: impl Fn(&str, u8) -> Records<'a, ExportError>,
+    lines: &mut Lines<'_>,
+) -> Result<(), ExportError> {
+    for record in section(class, OBJECT) {
+        let (key, value) = record?;
+        let name = String::from_utf8_lossy(key.get(1..).unwrap_or_default()).into();
+        let name = ObjectName { class: class.into(), name };
+        let unreadable = |error| ExportError::Read(io::Error::other(format!("{name}: {error}")));
+        let pickle = Pickle::read(&value).map_err(unreadable)?;
+        let [state, waits, ..] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
+        object(&pickle, &name, state, timers_in(&pickle, waits), lines)?;
+    }
+    Ok(())
+}
+
+/// Exports the objects of these classes from the block of version 1, which is one pickle.
+pub(super) fn of_block(
+    block: &[u8],
+    default_class: &str,
+    classes: &[&str],
+    lines: &mut Lines<'_>,
+) -> Result<(), ExportError> {
+    let pickle = Pickle::read(block).map_err(ExportError::Read)?;
+    let [objects, waits] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
+    let key_of = |key| {
+        let [class, name] = *pickle.items(key) else { return None };
+        Some((pickle.text(class)?, pickle.text(name)?))
+    };
+    let mut timers = HashMap::<_, Vec<Id>>::new();
+    for timer in timers_in(&pickle, pickle.state(waits).ok_or_else(unknown_form)?) {
+        let key = pickle.items(*timer).get(2).and_then(|key| key_of(*key));
+        timers.entry(key.ok_or_else(unknown_form)?).or_default().push(*timer);
+    }
+    for each in pickle.items(objects) {
+        let [key, state] = *pickle.items(*each) else { return Err(unknown_form()) };
+        let key = key_of(key).ok_or_else(unknown_form)?;
+        let class = if key.0.is_empty() { default_class } else { key.0 };
+        if classes.contains(&class) {
+            let name = ObjectName { class: class.into(), name: key.1.into() };
+            object(&pickle, &name, state, &timers.remove(&key).unwrap_or_default(), lines)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the timers in the state of a `Waits`.
+fn timers_in<'a>(pickle: &'a Pickle<'_>, waits: Id) -> &'a [Id] {
+    pickle.items(waits).get(1).map_or(&[], |timers| pickle.items(*timers))
+}
+
+fn object(
+    pickle: &Pickle<'_>,
+    name: &ObjectName,
+    state: Id,
+    timers: &[Id],
+    lines: &mut Lines<'_>,
+) -> Result<(), ExportError> {
+    let mut tree = Tree::new(pickle, &lines.field_names);
+    // A tuple contains the result of `__concoord_snapshot__`.
+    let state = tree.state(pickle.single(state).unwrap_or(state));
+    let timers = timers.iter().map(|timer| {
+        let [due, _, _, method, args, kwargs, ..] = *pickle.items(*timer) else { return None };
+        Some(as_object(vec![
+            ("due", Some(lines.time_of(pickle.int(due)?.try_into().ok()?))),
+            ("method", Some(tree.value(method))),
+            ("args", Some(tree.value(args))),
+            ("kwargs", Some(tree.value(kwargs))),
+        ]))
+    });
+    let timers = timers.collect::<Option<_>>().ok_or_else(unknown_form)?;
+    let [timers, references] =
+        [timers, tree.into_references()].map(|it| (!it.is_empty()).then_some(Value::List(it)));
+    lines.object(name, vec![("state", Some(state)), ("timers", timers), ("refs", references)])
+}
+
+fn unknown_form() -> ExportError {
+    ExportError::Read(io::Error::other("its hosted objects have an unknown form"))
+}

@@ -1,0 +1,132 @@
+//! Writes the lines of an export. `docs/reference/export.md` describes them.
+
+use std::io::{self, Write};
+
+use concoord::{ObjectName, Value};
+use concoord_core::error::RestoreError;
+use concoord_core::saved_objects::{SavedObjects, SavedPart};
+use concoord_json::pickle::FieldNames;
+use concoord_json::{fields, to_complete_json};
+use concoord_server::date::timestamp;
+use concoord_server::observe::escape;
+use concoord_server::storage::BackupFile;
+use indicatif::ProgressBar;
+
+/// Increases if a reader of earlier exports would misread the lines.
+const FORMAT: i64 = 1;
+
+/// The end of the year 9998. A timer may be set for any later time.
+const TIME_MS_MAX: u64 = 253_370_764_799_000;
+
+/// The keys of a line. Those without a value are left out.
+pub(super) type Keys = Vec<(&'static str, Option<Value>)>;
+
+/// Why an export has stopped.
+pub(super) enum ExportError {
+    Read(io::Error),
+    Write(io::Error),
+}
+
+impl From<RestoreError> for ExportError {
+    fn from(error: RestoreError) -> Self {
+        Self::Read(io::Error::other(error))
+    }
+}
+
+pub(super) struct Lines<'a> {
+    to: &'a mut dyn Write,
+    source: &'a SavedObjects,
+    pub(super) field_names: FieldNames,
+    progress: ProgressBar,
+    objects: u64,
+    items: u64,
+}
+
+impl<'a> Lines<'a> {
+    pub(super) fn new(
+        to: &'a mut dyn Write,
+        source: &'a SavedObjects,
+        progress: ProgressBar,
+    ) -> Self {
+        let field_names = FieldNames::of(&source.code().sources);
+        Self { to, source, field_names, progress, objects: 0, items: 0 }
+    }
+
+    pub(super) fn start(
+        &mut self,
+        backup: &BackupFile,
+        class: Option<&str>,
+    ) -> Result<(), ExportError> {
+        let keys = vec![
+            ("format", Some(FORMAT.into())),
+            ("cluster", backup.metadata.cluster.map(|id| id.to_string().into())),
+            ("index", Some(backup.snapshot.index.into())),
+            ("time", Some(time(self.source.time_ms()))),
+            ("only", class.map(Value::from)),
+            ("signed_by", backup.signer.as_deref().map(Value::from)),
+        ];
+        self.write("start", keys)
+    }
+
+    pub(super) fn object(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
+        self.objects += 1;
+        self.write("object", [keys_of(name), keys].into_iter().flatten().collect())
+    }
+
+    /// Writes a built-in or embedded object, or an item.
+    pub(super) fn saved(&mut self, name: &ObjectName, part: SavedPart) -> Result<(), ExportError> {
+        let keys = match part {
+            SavedPart::Object(attributes) => {
+                let state = attributes.into_iter().map(|(key, value)| (key, Some(value)));
+                return self.object(name, vec![("state", Some(as_object(state.collect())))]);
+            }
+            SavedPart::EncodedObject(state) => {
+                return self.object(name, vec![("encoded", Some(Value::Bytes(state.into())))]);
+            }
+            SavedPart::Item(item, expires) => vec![
+                ("key", item.key),
+                ("value", Some(item.value)),
+                ("session", item.session.map(|session| session.0.into())),
+                ("due", item.due.map(|due| self.time_of(due))),
+                ("expires", expires.map(|due| self.time_of(due))),
+            ],
+            SavedPart::EncodedItem(key, value) => vec![
+                ("key", Some(Value::Bytes(key.into()))),
+                ("encoded", Some(Value::Bytes(value.into()))),
+            ],
+        };
+        self.items += 1;
+        self.write("item", [keys_of(name), keys].into_iter().flatten().collect())
+    }
+
+    /// Writes the line that shows that the export is complete. Returns the objects and the items.
+    pub(super) fn end(mut self) -> Result<(u64, u64), ExportError> {
+        let Self { objects, items, .. } = self;
+        self.write("end", vec![("objects", Some(objects.into())), ("items", Some(items.into()))])?;
+        Ok((objects, items))
+    }
+
+    /// Converts a time of the cluster's clock to a time of day.
+    pub(super) fn time_of(&self, clock_ms: u64) -> Value {
+        time(self.source.time_ms_of(clock_ms))
+    }
+
+    fn write(&mut self, kind: &str, mut keys: Keys) -> Result<(), ExportError> {
+        keys.insert(0, ("type", Some(kind.into())));
+        self.progress.inc(1);
+        let line = escape::json(&to_complete_json(as_object(keys)));
+        writeln!(self.to, "{line}").map_err(ExportError::Write)
+    }
+}
+
+pub(super) fn as_object(keys: Keys) -> Value {
+    fields("", keys.into_iter().filter_map(|(key, value)| Some((key.into(), value?))).collect())
+}
+
+fn keys_of(ObjectName { class, name }: &ObjectName) -> Keys {
+    vec![("class", Some(class.as_str().into())), ("name", Some(name.as_str().into()))]
+}
+
+fn time(time_ms: u64) -> Value {
+    format!("{:.3}", timestamp(time_ms.min(TIME_MS_MAX))).into()
+}

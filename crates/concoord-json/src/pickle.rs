@@ -1,0 +1,330 @@
+//! Reads Python's pickles as data, without Python.
+//!
+//! A pickle is a program for a stack machine that imports classes and calls them. This machine only
+//! notes which class would be called, and with what. So it runs no code, and needs none of the
+//! classes. It knows the instructions that protocol 5 writes.
+
+mod field_names;
+mod instances;
+mod tree;
+
+use std::io;
+
+use num_bigint::BigInt;
+
+pub use self::field_names::FieldNames;
+pub use self::tree::Tree;
+
+/// Maximum bytes of the name of a module or a class.
+const NAME_BYTES_MAX: usize = 4096;
+
+/// The objects in a pickle. They may refer to each other in cycles.
+#[derive(Debug)]
+pub struct Pickle<'a> {
+    objects: Vec<Object<'a>>,
+    root: Id,
+}
+
+/// Names an object of a [`Pickle`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Id(usize);
+
+#[derive(Debug)]
+enum Object<'a> {
+    None,
+    Bool(bool),
+    Int(i64),
+    BigInt(BigInt),
+    Float(f64),
+    /// UTF-8, which may contain surrogates.
+    Str(&'a [u8]),
+    Bytes(&'a [u8]),
+    Tuple(Vec<Id>),
+    /// A list or a set.
+    List(Vec<Id>),
+    /// Keys and values in turn.
+    Dict(Vec<Id>),
+    /// The dotted name of a class or a function.
+    Global(String),
+    Instance(Box<Instance>),
+}
+
+/// The result of a call, and what was done to it.
+#[derive(Debug)]
+struct Instance {
+    class: Id,
+    /// Whether only `__new__` is called, as for a named tuple.
+    is_new: bool,
+    args: Id,
+    kwargs: Option<Id>,
+    state: Option<Id>,
+    items: Vec<Id>,
+    entries: Vec<Id>,
+}
+
+impl<'a> Pickle<'a> {
+    /// Reads a pickle. Bytes after its end are ignored.
+    ///
+    /// # Errors
+    /// If it is invalid.
+    pub fn read(bytes: &'a [u8]) -> io::Result<Self> {
+        let mut machine = Machine { rest: bytes, ..Machine::default() };
+        let root = machine.run().ok_or_else(|| {
+            let at = bytes.len() - machine.rest.len();
+            io::Error::new(io::ErrorKind::InvalidData, format!("a pickle is invalid at byte {at}"))
+        })?;
+        Ok(Self { objects: machine.objects, root })
+    }
+
+    /// Returns the object that was pickled.
+    #[must_use]
+    pub const fn root(&self) -> Id {
+        self.root
+    }
+
+    /// Returns the items of a tuple, a named tuple or a list, and none for anything else.
+    #[must_use]
+    pub fn items(&self, id: Id) -> &[Id] {
+        let named = self.instance(id).filter(|instance| instance.is_new);
+        let object = self.get(named.map_or(id, |instance| instance.args));
+        if let Object::Tuple(items) | Object::List(items) = object { items } else { &[] }
+    }
+
+    /// Returns the item of a tuple that has only one.
+    #[must_use]
+    pub fn single(&self, id: Id) -> Option<Id> {
+        if let Object::Tuple(items) = self.get(id)
+            && let [item] = **items
+        {
+            Some(item)
+        } else {
+            None
+        }
+    }
+
+    /// Returns what the `__setstate__` of an instance would get.
+    #[must_use]
+    pub fn state(&self, id: Id) -> Option<Id> {
+        self.instance(id)?.state
+    }
+
+    /// Returns a `str`.
+    #[must_use]
+    pub fn text(&self, id: Id) -> Option<&'a str> {
+        if let Object::Str(text) = self.get(id) { str::from_utf8(text).ok() } else { None }
+    }
+
+    /// Returns a small `int`.
+    #[must_use]
+    pub fn int(&self, id: Id) -> Option<i64> {
+        if let Object::Int(int) = self.get(id) { Some(*int) } else { None }
+    }
+
+    fn instance(&self, id: Id) -> Option<&Instance> {
+        if let Object::Instance(instance) = self.get(id) { Some(instance) } else { None }
+    }
+
+    fn get(&self, id: Id) -> &Object<'a> {
+        self.objects.get(id.0).expect("the id is of this pickle")
+    }
+}
+
+/// Each method returns `None` if the pickle is invalid.
+#[derive(Default)]
+struct Machine<'a> {
+    rest: &'a [u8],
+    objects: Vec<Object<'a>>,
+    stack: Vec<Id>,
+    /// The heights of the stack at which the parts of containers begin.
+    marks: Vec<usize>,
+    memo: Vec<Id>,
+}
+
+impl<'a> Machine<'a> {
+    fn run(&mut self) -> Option<Id> {
+        loop {
+            // The names are those of the module `pickletools`.
+            match self.number(1)? as u8 {
+                b'.' => return self.stack.pop(),                              // STOP
+                0x80 => drop(self.take(1)?),                                  // PROTO
+                0x95 => drop(self.take(8)?),                                  // FRAME
+                b'(' => self.marks.push(self.stack.len()),                    // MARK
+                b'0' => self.pop()?,                                          // POP
+                b'1' => drop(self.marked()?),                                 // POP_MARK
+                0x94 => self.memo.push(*self.stack.last()?),                  // MEMOIZE
+                b'h' => self.recall(1)?,                                      // BINGET
+                b'j' => self.recall(4)?,                                      // LONG_BINGET
+                b'a' => self.last(1).and_then(|it| self.append(it))?,         // APPEND
+                b'e' | 0x90 => self.marked().and_then(|it| self.append(it))?, // APPENDS, ADDITEMS
+                b's' => self.last(2).and_then(|it| self.insert(it))?,         // SETITEM
+                b'u' => self.marked().and_then(|it| self.insert(it))?,        // SETITEMS
+                b'b' => self.stack.pop().and_then(|state| self.build(state))?, // BUILD
+                code => {
+                    let object = self.create(code)?;
+                    self.stack.push(Id(self.objects.len()));
+                    self.objects.push(object);
+                }
+            }
+        }
+    }
+
+    fn create(&mut self, code: u8) -> Option<Object<'a>> {
+        Some(match code {
+            b'N' => Object::None,
+            0x88 | 0x89 => Object::Bool(code == 0x88),
+            b'K' => Object::Int(self.number(1)? as i64),
+            b'M' => Object::Int(self.number(2)? as i64),
+            b'J' => Object::Int((self.number(4)? as i32).into()),
+            0x8a | 0x8b => {
+                let int =
+                    BigInt::from_signed_bytes_le(self.counted(if code == 0x8a { 1 } else { 4 })?);
+                i64::try_from(&int).map_or(Object::BigInt(int), Object::Int)
+            }
+            b'G' => Object::Float(f64::from_bits(self.number(8)?.swap_bytes())),
+            0x8c => Object::Str(self.counted(1)?),
+            b'X' => Object::Str(self.counted(4)?),
+            0x8d => Object::Str(self.counted(8)?),
+            b'C' => Object::Bytes(self.counted(1)?),
+            b'B' => Object::Bytes(self.counted(4)?),
+            0x8e | 0x96 => Object::Bytes(self.counted(8)?),
+            b')' => Object::Tuple(Vec::new()),
+            0x85..=0x87 => Object::Tuple(self.last(usize::from(code - 0x84))?),
+            b't' => Object::Tuple(self.marked()?),
+            b']' | 0x8f => Object::List(Vec::new()), // EMPTY_LIST, EMPTY_SET
+            0x91 => Object::List(self.marked()?),    // FROZENSET
+            b'}' => Object::Dict(Vec::new()),
+            // STACK_GLOBAL
+            0x93 => {
+                let names = self.last(2)?.into_iter().map(|id| {
+                    let Object::Str(name) = self.objects.get(id.0)? else { return None };
+                    str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)
+                });
+                Object::Global(names.collect::<Option<Vec<_>>>()?.join("."))
+            }
+            // EXT1, EXT2, EXT4: a class that `copyreg.add_extension` has numbered.
+            0x82..=0x84 => Object::Global(format!("copyreg.{}", self.number(1 << (code - 0x82))?)),
+            // REDUCE, NEWOBJ, NEWOBJ_EX
+            b'R' | 0x81 | 0x92 => {
+                let kwargs = if code == 0x92 { Some(self.stack.pop()?) } else { None };
+                let (args, class) = (self.stack.pop()?, self.stack.pop()?);
+                let (is_new, items, entries) = (code != b'R', Vec::new(), Vec::new());
+                let instance =
+                    Instance { class, is_new, args, kwargs, state: None, items, entries };
+                Object::Instance(Box::new(instance))
+            }
+            _ => return None,
+        })
+    }
+
+    fn pop(&mut self) -> Option<()> {
+        // A function that sets a state is called with the instance below it, and its result dropped.
+        let dropped = self.stack.pop()?;
+        if let Some(Object::Instance(call)) = self.objects.get(dropped.0)
+            && let Some(Object::Tuple(args)) = self.objects.get(call.args.0)
+            && let [instance, state] = **args
+            && self.stack.last() == Some(&instance)
+        {
+            return self.build(state);
+        }
+        Some(())
+    }
+
+    fn build(&mut self, state: Id) -> Option<()> {
+        let Object::Instance(instance) = self.top()? else { return None };
+        instance.state = Some(state);
+        Some(())
+    }
+
+    fn append(&mut self, new: Vec<Id>) -> Option<()> {
+        let top = self.top()?;
+        if let Object::Instance(instance) = top {
+            instance.items.extend(new);
+        } else {
+            let Object::List(items) = top else { return None };
+            items.extend(new);
+        }
+        Some(())
+    }
+
+    fn insert(&mut self, new: Vec<Id>) -> Option<()> {
+        let top = self.top().filter(|_| new.len().is_multiple_of(2))?;
+        if let Object::Instance(instance) = top {
+            instance.entries.extend(new);
+        } else {
+            let Object::Dict(entries) = top else { return None };
+            entries.extend(new);
+        }
+        Some(())
+    }
+
+    fn recall(&mut self, bytes: usize) -> Option<()> {
+        let number = usize::try_from(self.number(bytes)?).ok()?;
+        self.stack.push(*self.memo.get(number)?);
+        Some(())
+    }
+
+    fn top(&mut self) -> Option<&mut Object<'a>> {
+        self.objects.get_mut(self.stack.last()?.0)
+    }
+
+    /// Takes the objects above the last mark.
+    fn marked(&mut self) -> Option<Vec<Id>> {
+        let mark = self.marks.pop()?;
+        self.last(self.stack.len().checked_sub(mark)?)
+    }
+
+    fn last(&mut self, count: usize) -> Option<Vec<Id>> {
+        Some(self.stack.drain(self.stack.len().checked_sub(count)?..).collect())
+    }
+
+    /// Takes bytes that follow their length.
+    fn counted(&mut self, length_bytes: usize) -> Option<&'a [u8]> {
+        let length = self.number(length_bytes)?;
+        self.take(length.try_into().ok()?)
+    }
+
+    /// Takes a little-endian number.
+    fn number(&mut self, bytes: usize) -> Option<u64> {
+        Some(self.take(bytes)?.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
+    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
+        self.rest.split_off(..bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::to_complete_json;
+
+    /// A list of itself, an aware `datetime`, a `deque`, a set, a `UUID` and a negative integer.
+    const SAMPLE: &str = "\
+        800595ab000000000000005d942868008c086461746574696d65948c086461746574696d65949394430a07eb\
+        011f0000000000009468018c0874696d657a6f6e6594939468018c0974696d6564656c74619493944b004b00\
+        4b008794529485945294869452948c0b636f6c6c656374696f6e73948c0564657175659493942952944b0161\
+        8f94284b02908c0475756964948c04555549449493942981947d948c03696e74944b0373628a090000000000\
+        000000c0652e";
+
+    fn json(bytes: &[u8]) -> io::Result<String> {
+        let (pickle, names) = (Pickle::read(bytes)?, FieldNames::default());
+        let mut tree = Tree::new(&pickle, &names);
+        let values = [vec![tree.state(pickle.root())], tree.into_references()].concat();
+        Ok(values.into_iter().map(to_complete_json).collect())
+    }
+
+    #[test]
+    fn no_change_of_a_byte_causes_a_panic() {
+        let sample = hex::decode(SAMPLE).unwrap();
+        let expected = r#"[{"$ref":"state"},"2027-01-31T00:00:00+00:00",[1],[2],"00000000-0000-0000-0000-000000000003",-1180591620717411303424]"#;
+        assert_eq!(json(&sample).unwrap(), expected);
+        for at in 0..sample.len() {
+            assert!(json(&sample[..at]).is_err());
+            for byte in 0..=u8::MAX {
+                let mut changed = sample.clone();
+                changed[at] = byte;
+                drop(json(&changed));
+            }
+        }
+    }
+}
