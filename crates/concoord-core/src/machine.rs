@@ -27,6 +27,7 @@ mod pending_upgrade;
 mod queries;
 mod quota_rules;
 mod quota_state;
+mod recorder;
 mod records;
 pub mod saved_objects;
 pub(crate) mod session;
@@ -48,6 +49,7 @@ use bytes::Bytes;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{Access, Call, CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Migration, UpgradeError};
+use concoord_protocol::history::Batch;
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
@@ -66,6 +68,7 @@ use self::hosted_steps::HostedSteps;
 pub(crate) use self::hosted_steps::StepResult;
 use self::objects::Objects;
 use self::quota_state::Quotas;
+use self::recorder::Recorder;
 pub(crate) use self::records::TABLE;
 use self::records::{Loading, Saving};
 use self::session::{Admission, CallStatus};
@@ -104,6 +107,7 @@ pub(crate) struct Machine {
     state: State,
     objects: Objects,
     steps: HostedSteps,
+    recorder: Recorder,
     /// The term of the entry that is being applied.
     term: u64,
 }
@@ -122,8 +126,14 @@ impl Machine {
                 Catalog { default_class, code, embedded, ..Catalog::default() },
             ),
             steps,
+            recorder: Recorder::default(),
             term: 0,
         }
+    }
+
+    /// Makes it produce the records of the history, or not.
+    pub(crate) fn with_history(self, is_wanted: bool) -> Self {
+        Self { recorder: Recorder::new(is_wanted), ..self }
     }
 
     /// Makes this the state of a new cluster. Its founders, if it has any, support that version.
@@ -230,6 +240,7 @@ impl Machine {
         // The hosted objects may have timers. The worker reports them with its next answer.
         self.steps.reset(captured.state.clock_ms);
         self.state = captured.state;
+        self.recorder.restart(snapshot.index);
         Ok(())
     }
 }
@@ -252,7 +263,9 @@ impl Machine {
         }
         self.state.events.follow_rules();
         self.state.idempotency_keys.expire(self.state.clock_ms);
-        self.objects.fire_due(&mut Applying { index, state: &mut self.state, effects });
+        let Self { state, objects, recorder, .. } = self;
+        recorder.begin(state, index);
+        objects.fire_due(&mut Applying { index, state, recorder, effects });
     }
 
     /// Applies a command of the entry at `index`, after [`Machine::begin`].
@@ -265,8 +278,8 @@ impl Machine {
         command: Command,
         effects: &mut dyn FnMut(Effect),
     ) -> Result<(), MissingClass> {
-        let Self { state, objects, steps, term } = self;
-        let at = &mut Applying { index, state, effects };
+        let Self { state, objects, steps, recorder, term } = self;
+        let at = &mut Applying { index, state, recorder, effects };
         match command {
             Command::Open(replica, connection, origin) => {
                 // A replica that continues alone may still apply entries of the dead leader. The
@@ -288,12 +301,12 @@ impl Machine {
                 at.state.sessions.acknowledge(session, acked, &received);
             }
             Command::Close(session) => {
-                end_session(at, objects, steps, session);
+                end_session(at, objects, steps, session, Ending::Closed);
                 // The client may have repeated the request, and waits for an answer each time.
                 at.emit(Effect::Ended(session, Ending::Closed));
             }
             Command::Expire(session) => {
-                if end_session(at, objects, steps, session) {
+                if end_session(at, objects, steps, session, Ending::Expired) {
                     at.emit(Effect::Ended(session, Ending::Expired));
                 }
             }
@@ -323,7 +336,8 @@ impl Machine {
     /// that starts from a later snapshot would migrate by other rules than those that have begun
     /// already. Call it before [`Machine::apply_change`].
     pub(crate) fn version_raised(&mut self, index: u64, effects: &mut dyn FnMut(Effect)) {
-        let at = &mut Applying { index, state: &mut self.state, effects };
+        let at =
+            &mut Applying { index, state: &mut self.state, recorder: &mut self.recorder, effects };
         self.steps.abort_upgrade(at, UpgradeError::VersionRaised);
     }
 
@@ -353,10 +367,18 @@ impl Machine {
         done: &StepProgress,
         observe: impl FnOnce(&StepResult),
     ) -> Option<(AnswerHash, Option<Effect>)> {
+        if self.recorder.is_on(&self.state) && self.steps.index_of(done.number()).is_some() {
+            self.recorder.advance(&self.state, done);
+        }
         if matches!(done, StepProgress::Noted(..)) {
             return None;
         }
         self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
+    }
+
+    /// Returns the new records of the history. `applied` is the last applied entry.
+    pub(crate) fn take_history(&mut self, applied: u64) -> impl Iterator<Item = Batch> {
+        self.recorder.take(&self.state, applied)
     }
 
     /// Sets the log time at which the next timer of the worker fires.
@@ -567,7 +589,9 @@ fn end_session(
     objects: &mut Objects,
     steps: &mut HostedSteps,
     session: SessionId,
+    ending: Ending,
 ) -> bool {
+    at.record_ending(session, ending);
     if !at.state.sessions.close(session) {
         return false;
     }

@@ -9,6 +9,7 @@ use concoord_protocol::message::HostedCall;
 use concoord_protocol::value::{Exception, SizeLimit, Value};
 use concoord_protocol::view::ReplicaId;
 
+use super::recorder::Recorder;
 use super::state::State;
 use crate::format::entry::Times;
 use crate::object::{Output, Step};
@@ -46,6 +47,7 @@ pub(crate) enum Ending {
 pub(super) struct Applying<'a> {
     pub(super) index: u64,
     pub(super) state: &'a mut State,
+    pub(super) recorder: &'a mut Recorder,
     pub(super) effects: &'a mut dyn FnMut(Effect),
 }
 

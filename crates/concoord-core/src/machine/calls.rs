@@ -52,7 +52,11 @@ pub(super) fn run(
     }
     let target = match admit(at.state, &catalog, objects, &call) {
         Ok(target) => target,
-        Err(refusal) => return at.finish(call.id(), refusal),
+        Err(refusal) => {
+            let class = catalog.find(&call.object.class, objects.classes(), at.state.view.version);
+            at.record_refusal(class, &call, &refusal);
+            return at.finish(call.id(), refusal);
+        }
     };
     match target {
         Target::Method(class) | Target::Operation(Operation::Create, Some(class))
@@ -88,7 +92,7 @@ pub(super) fn run(
                 (Operation::Remove, Some(class)) => {
                     let name = &call.object.name;
                     version1::object_rules::remove(at, objects, steps, class, name)
-                        .unwrap_or_else(|| Ok(remove(at, objects, class.name(), name)))
+                        .unwrap_or_else(|| Ok(remove(at, objects, class.name(), &call)))
                 }
                 (Operation::ListObjects, _)
                     if let Some(page) = version1::object_rules::list(at.state, &arguments) =>
@@ -128,7 +132,10 @@ fn run_transaction(
     });
     match plan {
         Ok(plan) => transactions::run(at, objects, steps, (call.id(), plan), hosted_step),
-        Err(refusal) => at.finish(call.id(), refusal),
+        Err(refusal) => {
+            at.record_transaction(call.id(), &refusal, &[]);
+            at.finish(call.id(), refusal);
+        }
     }
 }
 
@@ -267,9 +274,10 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     // During the pause of an upgrade, either version may run the call, so the worker checks the method instead.
     if !is_create
         && !at.state.is_paused()
-        && let Err(refusal) = check_method(class, &call.method)
+        && let Err(refusal) = check_method(class, &call.method).map_err(Outcome::Refused)
     {
-        return at.refuse(id, refusal);
+        at.record_refusal(Some(class), &call, &refusal);
+        return at.finish(id, refusal);
     }
     at.state.step += 1;
     if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
@@ -416,13 +424,14 @@ fn watch(
 }
 
 /// Deletes an object of this process. Returns whether it existed.
-fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, name: &str) -> Value {
-    let name = ObjectName { class: class.into(), name: name.into() };
+fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, call: &Call) -> Value {
+    let name = ObjectName { class: class.into(), name: call.object.name.clone() };
     let Some(id) = at.state.find(&name) else {
         at.state.events.stop_publishing(&name);
         return false.into();
     };
     let existed = objects.is_listed(at.state, id);
+    at.record_call(class, call, Some(&outcome_of(Ok(existed))));
     objects.remove(at, id, &name);
     existed.into()
 }

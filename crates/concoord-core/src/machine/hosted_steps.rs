@@ -59,7 +59,7 @@ impl HostedSteps {
         let cancels = if let HostedStep::Cancel(call) = step { Some(call) } else { None };
         let unfinished = Unfinished { index: at.index, step: number, id, bytes, cancels };
         let Some(upgrade) = at.state.upgrade.as_mut().filter(|upgrade| upgrade.is_paused) else {
-            let call = self.add(unfinished, step, at.state.events.rules);
+            let call = self.add(at, unfinished, step);
             return at.emit(Effect::Host(call));
         };
         let name_bytes = step.object_mut().map_or(0, |object| object.name.len());
@@ -90,8 +90,7 @@ impl HostedSteps {
         // Each step keeps the times of its original entry, so that no timer overtakes it. The
         // divergence check counts its result under the entry that ends the upgrade.
         for (unfinished, times, step) in deferred {
-            let call =
-                self.add(Unfinished { index: at.index, ..unfinished }, step, at.state.events.rules);
+            let call = self.add(at, Unfinished { index: at.index, ..unfinished }, step);
             at.emit(Effect::HostDeferred(unfinished.index, times, call));
         }
         // Timers may have become due, and the migration may have set new ones.
@@ -108,20 +107,29 @@ impl HostedSteps {
         }
     }
 
-    fn add(&mut self, unfinished: Unfinished, step: HostedStep, rules: Rules) -> HostedCall {
+    fn add(
+        &mut self,
+        at: &mut Applying<'_>,
+        unfinished: Unfinished,
+        step: HostedStep,
+    ) -> HostedCall {
         let last = self.unfinished.last_key_value();
         debug_assert!(
             last.is_none_or(|(_, last)| last.step < unfinished.step),
             "steps stay in order"
         );
-        let number = self.next_number();
+        let (number, rules) = (self.next_number(), at.state.events.rules);
         if self.event_rules.back().is_none_or(|(_, last)| *last != rules) {
             self.event_rules.push_back((number, rules));
         }
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.insert(number, unfinished);
-        HostedCall { number, first_token: unfinished.step, wants_notes: false, step }
+        let wants_notes = at.is_recording();
+        if wants_notes {
+            at.recorder.add_step(at.state, at.index, number, &step);
+        }
+        HostedCall { number, first_token: unfinished.step, wants_notes, step }
     }
 
     /// Assigns a number to a step or a read.

@@ -15,11 +15,13 @@ use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
 use super::inspection;
+use super::recorder::WaitEnd;
 use super::records::{Loading, Saving};
 use super::state::State;
 use super::stored_objects::{self, Instances};
 use super::waits::Due;
 use super::{version1, watch_calls};
+use crate::builtin::map;
 use crate::classes::{Class, Classes};
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
@@ -168,10 +170,15 @@ impl Objects {
         // place.
         for parked in at.state.waits.at(id) {
             at.state.waits.unpark(parked);
-            at.state.watches.unpark(id, parked);
+            let is_watch = at.state.watches.unpark(id, parked);
             let words = format!("{name} was removed");
-            let exception = Exception::of("concoord.exception", "ObjectRemovedError", words);
-            at.finish_parked(parked, raised(exception));
+            let outcome = raised(Exception::of("concoord.exception", "ObjectRemovedError", words));
+            at.record_wait_end(
+                Some(name).filter(|_| !is_watch),
+                parked,
+                WaitEnd::Answered(&outcome),
+            );
+            at.finish_parked(parked, outcome);
         }
         at.state.waits.remove(id);
         at.state.watches.remove(id);
@@ -214,7 +221,9 @@ impl Objects {
         let object = match at.state.directory.find_or_add(class, &call.object.name) {
             Ok(object) => object,
             Err(refusal) => {
-                at.refuse(id, refusal);
+                let outcome = Outcome::Refused(refusal);
+                at.record_call(class, call, Some(&outcome));
+                at.finish(id, outcome);
                 return false;
             }
         };
@@ -222,11 +231,12 @@ impl Objects {
         let outcome = match ran {
             Ran::Ended(outcome) => outcome,
             Ran::Parked(until) => {
-                self.park(at, object, (id, until), effects);
+                self.park(at, (class, object), (call, until), effects);
                 return false;
             }
         };
         let has_returned = matches!(outcome, Outcome::Returned(_));
+        at.record_call(class, call, Some(&outcome));
         at.finish(id, outcome);
         if has_returned {
             at.state.publish(object, &effects);
@@ -279,16 +289,19 @@ impl Objects {
     fn park(
         &mut self,
         at: &mut Applying<'_>,
-        object: ObjectId,
-        (call, until): (CallId, Option<u64>),
+        (class, object): (&str, ObjectId),
+        (whole, until): (&Call, Option<u64>),
         effects: Vec<ObjectEffect>,
     ) {
+        let call = whole.id();
         if at.state.sessions.park(call.session, call.sequence) {
+            at.record_call(class, whole, None);
             let since = at.state.now();
             at.state.waits.park(call, object, until, since);
             at.emit(Effect::Parked(call));
             self.apply_effects(at, object, effects);
         } else {
+            at.record_call(class, whole, Some(&Outcome::Refused(Refusal::TooManyCalls)));
             self.apply_effects(at, object, effects);
             // The object has queued the call, and must forget it.
             self.give_up(at, object, call);
@@ -430,7 +443,9 @@ impl Objects {
                     // If a call was refused because its session has too many parked calls, it was
                     // never parked.
                     if at.state.waits.unpark(call).is_some() {
-                        at.finish_parked(call, outcome_of(result));
+                        let (name, outcome) = (at.recorded_name(object), outcome_of(result));
+                        at.record_wait_end(name.as_ref(), call, WaitEnd::Answered(&outcome));
+                        at.finish_parked(call, outcome);
                     }
                 }
                 ObjectEffect::Hold(session) => {
@@ -450,23 +465,36 @@ impl Objects {
     pub(super) fn fire_due(&mut self, at: &mut Applying<'_>) {
         while let Some(due) = at.state.waits.take_due(at.state.clock_ms) {
             match due {
-                Due::Timer(object, timer) => {
-                    let call = CallId::default();
-                    self.step_without_reply(at, object, call, |instance, context| {
-                        instance.timer_fired(timer, context);
-                    });
-                }
+                Due::Timer(object, timer) => self.fire(at, object, timer),
                 Due::Deadline(call) => {
                     let Some(object) = at.state.waits.unpark(call) else { continue };
                     let made = self.step(at, object, (call, 0), |instance, context| {
                         instance.timed_out(call, context)
                     });
                     let Some((result, effects)) = made else { continue };
-                    at.finish_parked(call, outcome_of(result));
+                    let (name, outcome) = (at.recorded_name(object), outcome_of(result));
+                    at.record_wait_end(name.as_ref(), call, WaitEnd::TimedOut(&outcome));
+                    at.finish_parked(call, outcome);
                     self.apply_effects(at, object, effects);
                 }
             }
         }
+    }
+
+    fn fire(&mut self, at: &mut Applying<'_>, object: ObjectId, timer: u64) {
+        let name = at.recorded_name(object);
+        // Only its change says which key has expired. Other classes might notice that they are watched.
+        let is_map = name.as_ref().is_some_and(|name| name.class == map::CLASS);
+        let made = self.step(at, object, Default::default(), |instance, context| {
+            let is_watched = context.is_watched;
+            context.is_watched |= is_map;
+            instance.timer_fired(timer, context);
+            is_watched
+        });
+        let Some((is_watched, mut effects)) = made else { return };
+        at.record_timer(name.as_ref(), &effects, is_map);
+        effects.retain(|it| is_watched || !is_map || !matches!(it, ObjectEffect::Notify(_)));
+        self.apply_effects(at, object, effects);
     }
 
     /// Ends the wait of a parked call, if it still waits.
@@ -474,6 +502,7 @@ impl Objects {
         if let Some(object) = at.state.waits.unpark(call)
             && !at.state.watches.unpark(object, call)
         {
+            at.record_wait_end(at.recorded_name(object).as_ref(), call, WaitEnd::GivenUp);
             self.give_up(at, object, call);
         }
     }
@@ -492,6 +521,7 @@ impl Objects {
         object: ObjectId,
         session: SessionId,
     ) {
+        at.record_release(object, session);
         let call = CallId { session, sequence: 0 };
         self.step_without_reply(at, object, call, |instance, context| {
             instance.lost(session, context);

@@ -141,6 +141,7 @@ pub(super) fn commit(
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code));
+    at.record_upgrade(upgrade.call, &upgrade.migration);
     if !version1::migrates_block(at.state) {
         // A replica that started from an earlier one would need the old Python and packages.
         at.checkpoint();

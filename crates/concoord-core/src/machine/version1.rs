@@ -125,6 +125,11 @@ pub(super) fn watches_anything(state: &State) -> bool {
     !state.has_store()
 }
 
+/// Whether nothing is recorded: these workers take no notes, so they can't keep secrets out.
+pub(super) fn has_no_history(state: &State) -> bool {
+    !state.has_store()
+}
+
 /// Whether the [mark for JSON](concoord_protocol::json_mark) is an argument like any other.
 pub(super) fn ignores_json_mark(state: &State) -> bool {
     !state.has_store()

@@ -58,7 +58,7 @@ impl Base {
             phase,
             clock: Clock::default(),
             consensus,
-            machine: Machine::new(hosting, view),
+            machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
             liveness: Liveness::default(),
             config,
         }

@@ -27,6 +27,8 @@ impl Replica {
         if std::mem::take(&mut self.compares_contacts) && self.base.phase() != Phase::Stopped {
             self.peers.report_contacts(self.contacts(), &mut self.actions);
         }
+        // These come first: the server must have them before it stores a checkpoint, or stops.
+        actions.extend(self.base.machine.take_history(self.applied_index).map(Action::History));
         self.actions.move_to(actions);
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
 }
 
 /// Events that must happen in every simulation.
-pub(crate) const ALWAYS: [&str; 16] = [
+pub(crate) const ALWAYS: [&str; 17] = [
     "call repeated",
     "checkpoint stored",
     "client connection broken",
@@ -78,6 +78,7 @@ pub(crate) const ALWAYS: [&str; 16] = [
     "leadership transferred",
     "left",
     "promoted",
+    "record compared",
     "removed",
     "session expired",
     "snapshot received",
@@ -86,7 +87,7 @@ pub(crate) const ALWAYS: [&str; 16] = [
 ];
 
 /// Additional events with disks.
-pub(crate) const DURABLE: [&str; 10] = [
+pub(crate) const DURABLE: [&str; 11] = [
     "answered after a majority persisted",
     "damage refused",
     "disk error",
@@ -94,6 +95,7 @@ pub(crate) const DURABLE: [&str; 10] = [
     "disk lost",
     "leadership transferred for a slow disk",
     "power lost",
+    "record replayed",
     "recovered",
     "snapshot saved",
     "torn tail truncated",

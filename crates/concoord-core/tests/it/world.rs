@@ -13,6 +13,7 @@ mod lock_clients;
 mod migrations;
 mod network;
 mod nodes;
+mod recorded;
 mod store_file;
 pub(crate) mod stores;
 mod worker_process;
@@ -40,6 +41,7 @@ use self::disk::{Disk, End};
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
+use self::recorded::Histories;
 use self::workers::Worker;
 use crate::history::Operation;
 
@@ -128,6 +130,7 @@ pub(crate) struct World {
     /// Streams that broke while messages were still on their way.
     closing_streams: BTreeMap<u64, (usize, usize)>,
     checks: Checks,
+    histories: Histories,
     /// Iteration order of the sets after so many calls of an entry, and the node that reported it
     /// first.
     iteration_orders: BTreeMap<(ClusterId, u64, usize), (usize, u64)>,
@@ -234,6 +237,7 @@ impl World {
             loss_percent: 0,
             closing_streams: BTreeMap::new(),
             checks: Checks::default(),
+            histories: Histories::new(),
             iteration_orders: BTreeMap::new(),
             disk_was_lost: false,
             latest_change: 0,

@@ -55,13 +55,17 @@ impl Objects {
         id: CallId,
         calls: &[(FoundClass<'_>, Call)],
     ) {
-        let mut log = UndoLog::new();
+        let (mut log, mut recorded) = (UndoLog::new(), Vec::new());
         let Ok(outcome) = transaction::run(calls, |(class, call)| {
             let outcome = self.run_logged(at, &mut log, class.name(), call);
             let outcome = outcome.unwrap_or_else(|refusal| Some(Outcome::Refused(refusal)));
+            if at.is_recording() && !class.interface.is_read_only(&call.method) {
+                recorded.push((class.name(), call, outcome.clone()));
+            }
             Ok::<_, Infallible>((call.method.as_str(), outcome))
         });
         let is_committed = matches!(outcome, Outcome::Returned(_));
+        at.record_transaction(id, &outcome, &recorded);
         at.finish(id, outcome);
         if is_committed {
             log.into_iter().for_each(|(object, touched)| self.commit(at, object, touched));

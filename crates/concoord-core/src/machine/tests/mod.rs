@@ -7,6 +7,7 @@ mod large_results;
 mod loaded_machines;
 mod lost_steps;
 mod quotas;
+mod recorded_acts;
 mod spellings;
 mod undone_calls;
 

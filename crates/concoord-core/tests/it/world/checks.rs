@@ -103,6 +103,11 @@ impl World {
             Action::Stop(Err(error)) if error.to_string().contains("protocol version") => {
                 self.record("old release stopped");
             }
+            Action::History(batch) if !self.expects_split_brain && !self.may_stores_differ() => {
+                if let Some(cluster) = self.cluster_of(node) {
+                    self.check_batch(node, cluster, batch);
+                }
+            }
             Action::View(view) => {
                 self.nodes[node].versions.check(view.version).unwrap();
                 if !view.is_provisional() {
@@ -112,6 +117,14 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn cluster_of(&self, node: usize) -> Option<ClusterId> {
+        let slot = &self.nodes[node];
+        let seen = self.checks.nodes.get(&(node, slot.incarnation));
+        // The first batch of the history comes before the first view.
+        let first = || Some(slot.replica.as_ref()?.status_without_digest().view?.cluster);
+        seen.and_then(|seen| Some(seen.views.0.as_ref()?.cluster)).or_else(first)
     }
 
     fn count_view_changes(&mut self, node: usize, view: &View) {

@@ -124,6 +124,7 @@ impl World {
 
     fn config(&self, member: Member, bootstrap: Vec<Address>, seed: u64) -> Config {
         let is_founder = self.founders.contains(&member.address);
+        let keeps_history = member.address.port() != super::recorded::UNRECORDED_PORT;
         Config {
             member,
             bootstrap,
@@ -143,7 +144,7 @@ impl World {
             removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
-            keeps_history: false,
+            keeps_history,
         }
     }
 

@@ -19,6 +19,7 @@ use concoord_store::Table;
 
 use super::World;
 use super::hosted_objects::{HostedObjects, name_of};
+use super::recorded::notes_of;
 use crate::list::List;
 
 #[derive(Default)]
@@ -91,13 +92,14 @@ impl World {
         let process = &mut self.nodes[node].worker.process;
         ControlFlow::Continue(match request {
             ToWorker::Apply { index, time_ms, clock_ms, version, mut calls } => {
-                let HostedCall { number, step, .. } = calls.remove(0);
+                let call = calls.remove(0);
                 if !calls.is_empty() {
                     let rest = ToWorker::Apply { index, time_ms, clock_ms, version, calls };
                     process.requests.push_front(rest);
                 }
                 let at = Step { index, time_ms, version, ..Step::default() };
-                let done = vec![StepProgress::Ended(number, self.run_step(node, &step, at)?)];
+                let ended = StepProgress::Ended(call.number, self.run_step(node, &call.step, at)?);
+                let done = notes_of(&call).into_iter().chain([ended]).collect();
                 Some(FromWorker::Done { done, wake_at: None })
             }
             ToWorker::Read { calls, .. } => {

@@ -1,0 +1,239 @@
+//! Produces the records of the [history](concoord_protocol::history).
+//!
+//! ```text
+//! built-in object ─ act ───────────────────────────────────────▶ RecordOrder ─▶ batch
+//! hosted step ─ act without outcome ─▶ held ─ notes, outcome ─▶
+//! ```
+//!
+//! The recorder only reads the state, so it changes no result. The log alone decides which records
+//! there are. What the recorder remembers besides may fill a field, but never adds or drops a record:
+//! a replica that has just loaded a checkpoint does not know it.
+
+mod own_acts;
+mod record_order;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
+use concoord_protocol::history::{Act, Batch, Caller, Kept, Kind, Note, Status, encode, split};
+use concoord_protocol::message::{EncodedOrigin, HostedStep, StepProgress};
+
+pub(super) use self::own_acts::WaitEnd;
+use self::record_order::{Entry, Numbered, RecordOrder};
+use super::state::State;
+use super::version1;
+
+/// So many ended sessions are remembered. The worker may report their ends much later.
+const ENDED_SESSIONS_MAX: usize = 10_000;
+
+const SKIPPED: Outcome = Outcome::Refused(Refusal::ObjectCrashed);
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    is_wanted: bool,
+    order: RecordOrder,
+    /// Batches that have ended at a gap.
+    batches: Vec<Batch>,
+    /// The methods of the calls that are parked at objects of this process.
+    parked: BTreeMap<CallId, Box<str>>,
+    ended: EndedSessions,
+    /// What the worker has noted about the first unfinished step.
+    notes: Vec<Bytes>,
+    /// Later steps that are skipped. They end before the worker gets there.
+    skipped: Vec<u64>,
+}
+
+impl Recorder {
+    pub(super) fn new(is_wanted: bool) -> Self {
+        Self { is_wanted, ..Self::default() }
+    }
+
+    /// Whether acts are recorded in that state.
+    pub(super) fn is_on(&self, state: &State) -> bool {
+        self.is_wanted && !version1::has_no_history(state)
+    }
+
+    /// Begins an entry.
+    pub(super) fn begin(&mut self, state: &State, index: u64) {
+        if self.is_wanted && version1::has_no_history(state) {
+            self.order.continue_after(index);
+        } else if self.order.is_full() {
+            self.leave_gap(index - 1);
+        }
+    }
+
+    /// Continues after a snapshot of the entry at `index`.
+    pub(super) fn restart(&mut self, index: u64) {
+        self.parked.clear();
+        self.leave_gap(index);
+    }
+
+    fn leave_gap(&mut self, until_entry: u64) {
+        // The batch ends with its last record, or where the last batch has ended.
+        self.batches.extend(self.order.take_batch(0).filter(|batch| !batch.records.is_empty()));
+        self.order.continue_after(until_entry);
+        self.notes.clear();
+        self.skipped.clear();
+    }
+
+    /// Returns the batches since the last call. `applied` is the last applied entry.
+    pub(super) fn take(&mut self, state: &State, applied: u64) -> impl Iterator<Item = Batch> {
+        let last = if self.is_on(state) { self.order.take_batch(applied) } else { None };
+        self.batches.drain(..).chain(last)
+    }
+
+    /// Keeps the place of a step that the worker gets with the entry at `index`.
+    pub(super) fn add_step(&mut self, state: &State, index: u64, number: u64, step: &HostedStep) {
+        let mut space = Vec::new();
+        let act = match step.call().filter(|_| !matches!(step, HostedStep::Query(..))) {
+            Some(call) if !is_hosted_read(state, &call.object.class, &call.method) => {
+                let mut act = Act::call(&call.object.class, &call.object.name, &call.method);
+                // Of a transaction, only the parts have the origin.
+                let origin =
+                    &step.parts().first().and_then(HostedStep::call).unwrap_or(call).origin;
+                act.caller = Some(Caller::new(call.id, origin.as_bytes()));
+                if matches!(act.kind, Kind::Call | Kind::Creation) {
+                    act.arguments = Kept::of(&call.arguments, &mut space);
+                }
+                Some(act)
+            }
+            _ => None,
+        };
+        self.order.add_step(Entry { index, time_ms: state.time_ms }, number, act.as_ref());
+    }
+
+    /// Takes the progress of an unfinished step.
+    pub(super) fn advance(&mut self, state: &State, progress: &StepProgress) {
+        let Some(first) = self.order.first_step() else { return };
+        match progress {
+            StepProgress::Ended(number, _) if *number > first => self.skipped.push(*number),
+            _ if progress.number() != first => {}
+            StepProgress::Noted(_, notes) => self.notes.push(notes.clone()),
+            StepProgress::Ended(_, outcome) => self.end_steps(state, Some(outcome)),
+            StepProgress::Parked(_) => self.end_steps(state, None),
+            StepProgress::Woken(..) | StepProgress::Emitted(..) => {}
+        }
+    }
+
+    /// Ends the first step, and the skipped ones that follow it.
+    fn end_steps(&mut self, state: &State, outcome: Option<&Outcome>) {
+        self.end_step(state, outcome);
+        while let Some(at) = self.skipped.iter().position(|it| Some(*it) == self.order.first_step())
+        {
+            self.skipped.swap_remove(at);
+            self.end_step(state, Some(&SKIPPED));
+        }
+    }
+
+    fn end_step(&mut self, state: &State, outcome: Option<&Outcome>) {
+        let Self { order, ended, notes, .. } = self;
+        let mut space = Vec::new();
+        let status = outcome.map_or(Status::Waiting, |outcome| Status::of(outcome, &mut space));
+        order.end_step(|to, entry, own| {
+            let mut own = Some(own);
+            for note in notes.iter().flat_map(|notes| split(notes)).filter_map(Note::decode) {
+                match note {
+                    Note::Act(depth, act) => write_noted(to, entry, depth, act, (state, ended)),
+                    Note::Own { hides_arguments, hides_outcome } => {
+                        write_own(to, entry, own.take(), (hides_arguments, hides_outcome), status);
+                    }
+                }
+            }
+            // Only a worker knows whether a method is `unrecorded`, and none has run a skipped step.
+            write_own(to, entry, own, (outcome == Some(&SKIPPED), false), status);
+        });
+        notes.clear();
+    }
+}
+
+fn is_hosted_read(state: &State, class: &str, method: &str) -> bool {
+    state.catalog.code.interfaces.iter().any(|it| it.class == class && it.is_read_only(method))
+}
+
+/// Writes the record of a hosted step from its encoded act, if it has one.
+fn write_own(
+    to: &mut Numbered,
+    entry: Entry,
+    own: Option<&[u8]>,
+    (hides_arguments, hides_outcome): (bool, bool),
+    outcome: Status<'_>,
+) {
+    /// The encoding of [`Kind::Call`], which begins an act, and of [`Status::Done`], which ends it.
+    const FIRST_VARIANT: u8 = 0;
+    to.omit();
+    match own {
+        // Most steps need not be decoded.
+        Some([act @ .., FIRST_VARIANT])
+            if act.first() == Some(&FIRST_VARIANT) && !hides_arguments && !hides_outcome =>
+        {
+            to.write(entry, 0, |to| {
+                to.extend_from_slice(act);
+                encode(&outcome, to);
+            });
+        }
+        _ => {
+            let act = own.and_then(Act::decode).and_then(|act| with_outcome(act, outcome));
+            let Some(mut act) = act else { return };
+            if hides_arguments && act.arguments != Kept::Nothing {
+                act.arguments = Kept::Hidden;
+            }
+            if hides_outcome {
+                act.outcome = act.outcome.hidden();
+            }
+            to.write(entry, 0, |to| encode(&act, to));
+        }
+    }
+}
+
+/// Writes an act that the worker has noted, with what only the replica knows about sessions.
+fn write_noted(
+    to: &mut Numbered,
+    entry: Entry,
+    depth: u8,
+    act: Act<'_>,
+    (state, ended): (&State, &EndedSessions),
+) {
+    let (origin, ending) = act.caller.map(|it| ended.find(state, it.session)).unwrap_or_default();
+    let caller = act.caller.map(|caller| Caller { encoded_origin: origin.as_bytes(), ..caller });
+    let outcome = if act.kind == Kind::SessionEnd { ending } else { act.outcome };
+    if let Some(act) = with_outcome(Act { caller, ..act }, outcome) {
+        to.write(entry, depth, |to| encode(&act, to));
+    }
+}
+
+/// Completes an act. Returns `None` for a creation or removal that has found nothing to do.
+fn with_outcome<'a>(act: Act<'a>, outcome: Status<'a>) -> Option<Act<'a>> {
+    const FALSE: &[u8] = &[0xf4];
+    let outcome = match (act.kind, outcome) {
+        (Kind::Creation | Kind::Removal, Status::Returned(Kept::Whole(FALSE))) => return None,
+        (Kind::Creation | Kind::Removal | Kind::Transaction, Status::Returned(_)) => Status::Done,
+        _ => outcome,
+    };
+    Some(Act { outcome, ..act })
+}
+
+/// The sessions that have ended last: their origins, and how they have ended.
+#[derive(Default)]
+struct EndedSessions {
+    by_id: BTreeMap<SessionId, (EncodedOrigin, Status<'static>)>,
+    oldest_first: VecDeque<SessionId>,
+}
+
+impl EndedSessions {
+    fn add(&mut self, session: SessionId, origin: EncodedOrigin, ending: Status<'static>) {
+        if self.oldest_first.len() == ENDED_SESSIONS_MAX
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.by_id.remove(&oldest);
+        }
+        self.oldest_first.push_back(session);
+        self.by_id.insert(session, (origin, ending));
+    }
+
+    /// Returns the same for any session. One that is open or unknown has [`Status::Done`].
+    fn find(&self, state: &State, session: SessionId) -> (EncodedOrigin, Status<'static>) {
+        let open = || (state.sessions.encoded_origin(session), Status::Done);
+        self.by_id.get(&session).cloned().unwrap_or_else(open)
+    }
+}

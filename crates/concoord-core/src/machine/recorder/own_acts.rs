@@ -1,0 +1,216 @@
+//! Records what the machine does by itself: the acts of built-in and embedded objects, refusals and
+//! upgrades. Each function does nothing if the replica keeps no history.
+
+use bytes::Bytes;
+use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::code::Migration;
+use concoord_protocol::history::{Act, Caller, Kept, Kind, Status};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::value::{Arguments, Value};
+
+use super::record_order::Entry;
+use super::with_outcome;
+use crate::machine::applying::{Applying, Ending};
+use crate::machine::catalog::FoundClass;
+use crate::machine::directory::ObjectId;
+use crate::object::ObjectEffect;
+
+/// Calls.
+impl Applying<'_> {
+    pub(in crate::machine) fn is_recording(&self) -> bool {
+        self.recorder.is_on(self.state)
+    }
+
+    /// Records a call of an object of this process. Without an outcome, the call is parked.
+    pub(in crate::machine) fn record_call(
+        &mut self,
+        class: &str,
+        call: &Call,
+        outcome: Option<&Outcome>,
+    ) {
+        if !self.is_recording() {
+            return;
+        }
+        if outcome.is_none() {
+            self.recorder.parked.insert(call.id(), call.method.as_str().into());
+        }
+        self.add_call(0, Act::call(class, &call.object.name, &call.method), call, outcome);
+    }
+
+    /// Records a call that has not run, unless it is a repeated one or would have changed nothing.
+    pub(in crate::machine) fn record_refusal(
+        &mut self,
+        class: Option<FoundClass<'_>>,
+        call: &Call,
+        outcome: &Outcome,
+    ) {
+        let Some(class) = class.filter(|_| self.is_recording()) else { return };
+        let mut act = Act::call(class.name(), &call.object.name, &call.method);
+        let may_change = match Operation::of(&call.method) {
+            Some(operation) => matches!(operation, Operation::Create | Operation::Remove),
+            None => !class.interface.is_read_only(&call.method),
+        };
+        if class.is_hosted() && act.kind != Kind::Removal {
+            // Only the worker knows whether the method is `unrecorded`.
+            act.arguments = Kept::Hidden;
+        }
+        if may_change && *outcome != Outcome::Refused(Refusal::Repeated) {
+            self.add_call(0, act, call, Some(outcome));
+        }
+    }
+
+    /// Records a transaction that the worker does not get, with the calls that have run: the class
+    /// of each, and its outcome unless it would wait.
+    pub(in crate::machine) fn record_transaction(
+        &mut self,
+        id: CallId,
+        outcome: &Outcome,
+        parts: &[(&str, &Call, Option<Outcome>)],
+    ) {
+        if !self.is_recording() || *outcome == Outcome::Refused(Refusal::Repeated) {
+            return;
+        }
+        let (whole, space) = (Act { kind: Kind::Transaction, ..Act::default() }, &mut Vec::new());
+        self.add(0, Some(id), whole, Status::of(outcome, space));
+        let is_undone = !matches!(outcome, Outcome::Returned(_));
+        for (class, call, outcome) in parts {
+            let act = Act { is_undone, ..Act::call(class, &call.object.name, &call.method) };
+            self.add_call(1, act, call, outcome.as_ref());
+        }
+    }
+
+    fn add_call(&mut self, depth: u8, act: Act<'_>, call: &Call, outcome: Option<&Outcome>) {
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let arguments = if act.arguments == Kept::Nothing && act.kind != Kind::Removal {
+            Kept::of(&call.arguments, &mut first)
+        } else {
+            act.arguments
+        };
+        let outcome = outcome.map_or(Status::Waiting, |outcome| Status::of(outcome, &mut second));
+        self.add(depth, Some(call.id()), Act { arguments, ..act }, outcome);
+    }
+
+    fn add(&mut self, depth: u8, call: Option<CallId>, act: Act<'_>, outcome: Status<'_>) {
+        let origin = call.map(|call| self.recorder.ended.find(self.state, call.session).0);
+        let caller = call.zip(origin.as_ref()).map(|(call, it)| Caller::new(call, it.as_bytes()));
+        if let Some(act) = with_outcome(Act { caller, ..act }, outcome) {
+            let entry = Entry { index: self.index, time_ms: self.state.time_ms };
+            self.recorder.order.add(entry, depth, &act);
+        }
+    }
+}
+
+/// How a parked call ends.
+#[derive(Clone, Copy)]
+pub(in crate::machine) enum WaitEnd<'a> {
+    /// The last act has ended it.
+    Answered(&'a Outcome),
+    TimedOut(&'a Outcome),
+    /// Its client has cancelled it, or its session has ended.
+    GivenUp,
+}
+
+/// What no call causes.
+impl Applying<'_> {
+    /// Returns the name of an object for a record; `None` if none is needed.
+    pub(in crate::machine) fn recorded_name(&self, object: ObjectId) -> Option<ObjectName> {
+        self.is_recording().then(|| self.state.directory.name(object).cloned()).flatten()
+    }
+
+    pub(in crate::machine) fn record_wait_end(
+        &mut self,
+        object: Option<&ObjectName>,
+        call: CallId,
+        end: WaitEnd<'_>,
+    ) {
+        let Some(object) = object.filter(|_| self.is_recording()) else { return };
+        let (method, space) = (self.recorder.parked.remove(&call), &mut Vec::new());
+        let (depth, kind, outcome) = match end {
+            WaitEnd::Answered(outcome) => (1, Kind::WaitEnd, Status::of(outcome, space)),
+            WaitEnd::TimedOut(outcome) => (0, Kind::Timeout, Status::of(outcome, space)),
+            WaitEnd::GivenUp if self.state.sessions.contains(call.session) => {
+                (0, Kind::WaitEnd, Status::of(&Outcome::Refused(Refusal::Cancelled), space))
+            }
+            WaitEnd::GivenUp => (0, Kind::WaitEnd, self.ending_of(call.session)),
+        };
+        let act = Act { method: method.as_deref().unwrap_or_default(), ..act_at(kind, object) };
+        self.add(depth, Some(call), act, outcome);
+    }
+
+    /// Records a timer that has had these effects. With `shows_change`, a change such as
+    /// `("remove", key)` becomes its method and its arguments.
+    pub(in crate::machine) fn record_timer(
+        &mut self,
+        object: Option<&ObjectName>,
+        effects: &[ObjectEffect],
+        shows_change: bool,
+    ) {
+        let Some(object) = object else { return };
+        let change = effects.iter().filter(|_| shows_change).find_map(change_as_call);
+        let freed = effects.iter().find_map(|effect| {
+            let ObjectEffect::Free(session) = *effect else { return None };
+            Some(CallId { session, sequence: 0 })
+        });
+        let (kind, outcome) =
+            freed.map_or((Kind::Timer, Status::Done), |_| (Kind::LeaseEnd, Status::Expired));
+        let (mut act, space) = (act_at(kind, object), &mut Vec::new());
+        if let Some((method, arguments)) = &change {
+            (act.method, act.arguments) = (method, Kept::of(arguments, space));
+        }
+        self.add(0, freed, act, outcome);
+    }
+
+    /// Remembers a session that is about to end.
+    pub(in crate::machine) fn record_ending(&mut self, session: SessionId, ending: Ending) {
+        if self.is_recording() && self.state.sessions.contains(session) {
+            let ending = if ending == Ending::Closed { Status::Closed } else { Status::Expired };
+            self.recorder.ended.add(session, self.state.sessions.encoded_origin(session), ending);
+        }
+    }
+
+    /// Records that an object releases what an ended session has held.
+    pub(in crate::machine) fn record_release(&mut self, object: ObjectId, session: SessionId) {
+        let Some(object) = self.recorded_name(object) else { return };
+        let (call, ending) = (CallId { session, sequence: 0 }, self.ending_of(session));
+        self.add(0, Some(call), act_at(Kind::SessionEnd, &object), ending);
+    }
+
+    fn ending_of(&self, session: SessionId) -> Status<'static> {
+        self.recorder.ended.find(self.state, session).1
+    }
+
+    /// Records the commit of the upgrade that an operator's call has begun.
+    pub(in crate::machine) fn record_upgrade(&mut self, call: CallId, migration: &Migration) {
+        if !self.is_recording() {
+            return;
+        }
+        let Migration { code, changes, .. } = migration;
+        let list = |names: &mut dyn Iterator<Item = &String>| {
+            Value::List(names.map(|name| name.as_str().into()).collect())
+        };
+        let renamed = changes.renamed.iter().map(|(a, b)| (a.as_str().into(), b.as_str().into()));
+        let mut classes = code.interfaces.iter().chain(&changes.embedded).map(|it| &it.class);
+        let result = Value::Map(vec![
+            ("removed".into(), list(&mut changes.removed.iter())),
+            ("renamed".into(), Value::Map(renamed.collect())),
+            ("classes".into(), list(&mut classes)),
+        ]);
+        let (result, space) = (result.encode().expect("it is flat"), &mut Vec::new());
+        let act = Act { kind: Kind::Upgrade, ..Act::default() };
+        self.add(0, Some(call), act, Status::Returned(Kept::of(&result, space)));
+    }
+}
+
+fn change_as_call(effect: &ObjectEffect) -> Option<(String, Bytes)> {
+    let ObjectEffect::Notify(change) = effect else { return None };
+    let Value::Tuple(items) = Value::decode(&change.clone().encode().ok()?).ok()? else {
+        return None;
+    };
+    let mut items = items.into_iter();
+    let Value::Str(method) = items.next()? else { return None };
+    Some((method, Arguments { positional: items.collect(), keyword: Vec::new() }.encode().ok()?))
+}
+
+fn act_at(kind: Kind, ObjectName { class, name }: &ObjectName) -> Act<'_> {
+    Act { kind, class, name, ..Act::default() }
+}
