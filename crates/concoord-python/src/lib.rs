@@ -48,7 +48,7 @@ mod _concoord {
     #[pymodule_export]
     use super::value::{decode, decode_event, encode, plain_json};
     #[pymodule_export]
-    use super::worker::{Records, Worker, first_token, running_caller};
+    use super::worker::{Notes, Records, Worker, first_token, running_caller};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -11,6 +11,7 @@ mod exception;
 mod instance;
 mod keys;
 mod raised;
+mod sketch;
 mod unencodable;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use pyo3::types::{PyBytes, PyDict, PyEllipsis, PyTuple, PyType};
 pub(crate) use self::decoder::Decoder;
 use self::encoder::{Encoder, SetOrder, Written};
 pub(crate) use self::raised::encode_raised;
+pub(crate) use self::sketch::{sketch, sketch_arguments};
 use self::unencodable::Unencodable;
 
 /// The limit for values that stay in this process.

@@ -6,6 +6,7 @@
 //! because it forks to write snapshots.
 
 mod growth;
+mod notes;
 mod records;
 mod running;
 mod saving;
@@ -33,6 +34,7 @@ use pyo3::prelude::*;
 use rustix::process::Signal;
 
 use self::growth::Growth;
+pub(crate) use self::notes::Notes;
 pub(crate) use self::records::Records;
 pub(crate) use self::running::{first_token, running_caller};
 use self::saving::Snapshot;
@@ -186,6 +188,7 @@ impl<'py> Service<'py> {
             }
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.begin(version, &calls)?;
+                notes::set_wanted(calls.first().is_some_and(|call| call.wants_notes));
                 let skips_first = calls.first().is_some_and(|call| call.step.is_skipped());
                 // Timers fire first, and may issue fencing tokens.
                 running::set_first_token(calls.first().map_or(0, |call| call.first_token));
@@ -286,6 +289,7 @@ impl<'py> Service<'py> {
             .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
         let loaded = self.host.object.call_method1("load", (classes, sources, default_class))?;
         self.host.refresh()?;
+        notes::set_unrecorded(self.host.object.call_method0("unrecorded")?.extract()?);
         let (interfaces, code, sources, warnings): (Vec<InterfaceTuple>, _, Files, _) =
             loaded.extract()?;
         let fingerprint = Fingerprint::new(code)
@@ -328,6 +332,7 @@ impl<'py> Service<'py> {
         }
         // A worker that starts from a checkpoint does not know the last step either.
         running::set_first_token(0);
+        notes::set_wanted(false);
         write_frame(&self.last_part()?, &mut self.outgoing);
         let take_due = intern!(self.host.object.py(), "take_checkpoint_due");
         if self.has_store

@@ -121,19 +121,21 @@ def _step(method: str, info: CallInfo, given) -> bytes:
     return steps.get(method, kind + call + rest)
 
 
-def _calls(calls, of: str) -> bytes:
+def _calls(calls, of: str, *, notes: bool = False) -> bytes:
     """Encode `HostedCall`s. The number of each is also its first fencing token."""
     out = varint(len(calls))
     for number, (method, *given) in calls:
         info = given.pop() if given and isinstance(given[-1], CallInfo) else CallInfo()
         info = info._replace(sequence=info.sequence or number, of=info.of or of)
-        out += varint(number) + varint(number) + b"\0" + _step(method, info, given)
+        out += varint(number) + varint(number) + bytes([notes]) + _step(method, info, given)
     return out
 
 
-def apply(index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER) -> bytes:
+def apply(
+    index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER, *, notes=False
+) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(varint(1) + times + bytes([version]) + _calls(calls, of))
+    return frame(varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes))
 
 
 def read(calls, time_ms=0, version=VERSION, of=COUNTER) -> bytes:
@@ -239,6 +241,12 @@ class Refused(NamedTuple):
     message: bytes
 
 
+class Noted(NamedTuple):
+    """Notes for the history."""
+
+    notes: bytes
+
+
 class Parked(NamedTuple):
     """The call is parked."""
 
@@ -311,6 +319,8 @@ class Reader:
         kind, number = self.varint(), self.varint()
         if kind == 0:
             return (number, self.outcome())
+        if kind == 4:
+            return (number, Noted(self.bytes()))
         if kind == 1:
             return (number, Parked())
         return (number, Woken(self.varint(), self.varint(), self.outcome()))
@@ -439,6 +449,8 @@ class WorkerProcess:
         self.store = Store()
         self.is_checkpoint_due = False
         self.exit_code = 0
+        self.notes: list[tuple[int, Noted]] | None = None
+        """The notes of all steps so far. Only if this is a list, the worker takes any."""
         self.of = name
         self.wake_at: int | None = None
         if name is not None:
@@ -530,15 +542,15 @@ class WorkerProcess:
         """Apply the calls as one entry, and return their outcomes."""
         self.index = self.index + 1 if index is None else index
         time_ms = 1_700_000_000_000 + self.index if time_ms is None else time_ms
-        self.send(
-            apply(self.index, time_ms, self._numbered(calls), clock_ms, self.version, self.of)
-        )
+        entry = self.index, time_ms, self._numbered(calls), clock_ms, self.version, self.of
+        self.send(apply(*entry, notes=self.notes is not None))
         done = []
         # Results may arrive in several parts.
         while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken):
             kind, part, self.wake_at = self.answer()
             assert kind == "done"
-            done += part
+            for progress in part:
+                (self.notes if isinstance(progress[1], Noted) else done).append(progress)
         return [outcome for _, outcome in done]
 
     def call(self, method: str, *args, **kwargs):

@@ -44,6 +44,7 @@ from concoord._host.other_objects import (
 from concoord._host.waits import call_later, cancel_later, log_time, wake
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
+from concoord._unrecorded import unrecorded
 
 __all__ = [
     "AsyncEvents",
@@ -83,6 +84,7 @@ __all__ = [
     "remove_self",
     "start_job",
     "text",
+    "unrecorded",
     "wake",
 ]
 

@@ -19,6 +19,7 @@ __all__ = [
     "LocalObject",
     "LoopCalls",
     "NativeMethod",
+    "Notes",
     "Records",
     "SentCalls",
     "Worker",
@@ -284,6 +285,56 @@ class Worker:
         """Make all clients of this process call `check` before they connect or send."""
     def serve(self, host: Host, /) -> None:
         """Execute the requests of the replica with `host` until the connection is closed."""
+
+@final
+class Notes:
+    """Notes for the history. Only a worker whose replica keeps one takes them."""
+
+    @staticmethod
+    def begin_inner(
+        key: tuple[str, str],
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        is_read: bool,
+        /,
+    ) -> None:
+        """Begin an inner call."""
+
+    @staticmethod
+    def begin_internal(
+        key: tuple[str, str],
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        session: int | None,
+        /,
+    ) -> None:
+        """Begin the call of a timer, or that of a hook for a session."""
+
+    @staticmethod
+    def end(value: object, has_raised: bool, /) -> None:
+        """End the last call that has begun, with its result or its exception."""
+
+    @staticmethod
+    def add_removal(key: tuple[str, str], /) -> None:
+        """Note that the running method removes an object."""
+
+    @staticmethod
+    def add_session_end(key: tuple[str, str], session: int, /) -> None:
+        """Note that an object releases what an ended session has held."""
+
+    @staticmethod
+    def add_cancellation(key: tuple[str, str], method: str, session: int, sequence: int, /) -> None:
+        """Note that a client has cancelled a parked call."""
+
+    @staticmethod
+    def count() -> int:
+        """Return how many notes the step has."""
+
+    @staticmethod
+    def undo(count: int, /) -> None:
+        """Mark all notes but the first `count` as undone."""
 
 def first_token() -> int:
     """Return the least fencing token that the running step of a worker may issue."""

@@ -16,8 +16,11 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use super::running;
+use super::{notes, running};
 use crate::value::{arguments_to_python, encode_raised, encode_result};
+
+/// A parked call that has ended: a `concoord._host.host.Ended`.
+type Ended<'py> = (u64, u64, Bound<'py, PyAny>, Bound<'py, PyAny>);
 
 /// The Python part of a worker: a `concoord._host.host.Host`.
 pub(super) struct Host<'py> {
@@ -84,8 +87,10 @@ impl<'py> Host<'py> {
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
         self.object.call_method1(intern!(self.object.py(), "begin_step"), (self.begun(step),))?;
+        notes::begin_own(step.call());
         let outcome = self.run_guarded(number, step, to)?;
         self.add_woken(number, to)?;
+        notes::end_own(number, outcome.as_ref(), to);
         to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
         Ok(())
     }
@@ -320,15 +325,16 @@ impl<'py> Host<'py> {
 
     fn add_ended(&self, number: u64, to: &mut Vec<StepProgress>) -> PyResult<()> {
         let ended = self.object.call_method0(intern!(self.object.py(), "take_ended"))?;
-        for (session, sequence, value) in ended.extract::<Vec<(u64, u64, Bound<'_, PyAny>)>>()? {
+        for (session, sequence, value, called) in ended.extract::<Vec<Ended<'_>>>()? {
             let is_raised = value.is_instance_of::<PyBaseException>();
             let outcome =
                 self.outcome(if is_raised { Err(PyErr::from_value(value)) } else { Ok(value) });
-            to.push(StepProgress::Woken(
-                number,
-                CallId { session: SessionId(session), sequence },
-                outcome,
-            ));
+            let call = CallId { session: SessionId(session), sequence };
+            if notes::is_wanted() {
+                let (class, name, method): (String, String, String) = called.extract()?;
+                notes::add_wait_end((&class, &name), &method, call, &outcome);
+            }
+            to.push(StepProgress::Woken(number, call, outcome));
         }
         Ok(())
     }

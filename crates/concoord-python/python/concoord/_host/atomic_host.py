@@ -23,7 +23,7 @@ import sys
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from concoord._concoord import encode, running_caller
+from concoord._concoord import Notes, encode, running_caller
 from concoord._host import other_objects
 from concoord._host import version as _version
 from concoord._host import waits as _waits
@@ -197,13 +197,14 @@ class AtomicHost(FencingHost):
         """Call a function on the current object. Undo its effects if it raises such an error."""
         waits = _waits.current()
         step = waits.step
-        self._collect_ended(waits)
-        savepoint = self._open_savepoint()
+        self._collect_ended(key, waits)
+        savepoint, earlier_notes = self._open_savepoint(), Notes.count()
         try:
             self._save(key)
             return function()
         except BaseException as error:
             if undoes(error):
+                Notes.undo(earlier_notes)
                 self._undo(savepoint)
                 self._resume(key, step)
             raise
@@ -221,7 +222,7 @@ class AtomicHost(FencingHost):
     def _detach_woken(self) -> None:
         """Copy the results of the calls that were woken, so that they follow no later change."""
         woken, start = self._ended, self._detached[1] if self._detached[0] is self._ended else 0
-        woken[start:] = [(it[0], it[1], detached(it[2])) for it in woken[start:]]
+        woken[start:] = [(it[0], it[1], detached(it[2]), it[3]) for it in woken[start:]]
         self._detached = woken, len(woken)
 
     def _save(self, key: Key) -> None:
@@ -297,17 +298,23 @@ class AtomicHost(FencingHost):
         caller, waits = self._changing(), _waits.current()
         step, caller_name = waits.step, waits.name
         args, kwargs = copy((args, kwargs)) if kwargs else (copy(args), kwargs)
+        is_read = method in self._classes[key[0]].read_only
         self._callers.append(caller)
+        Notes.begin_inner(key, method, args, kwargs, is_read)
         try:
-            if method in self._classes[key[0]].read_only:
+            if is_read:
                 result = self.method_for_read(*key, method)(*args, **kwargs)
             else:
                 result = self._call_changing(key, method, step, (args, kwargs))
-            return copy(result)
+            result = copy(result)
         except BaseException as error:
+            Notes.end(error, True)
             if (copied := detached(error)) is error:
                 raise
             raise copied from copied.__cause__
+        else:
+            Notes.end(result, False)
+            return result
         finally:
             self._callers.pop()
             if caller is None:
@@ -378,14 +385,14 @@ class AtomicHost(FencingHost):
         self._use(key)
         if key == caller or key in self._callers:
             # One of its methods is running, so it goes when that ends, as after `remove_self`.
-            if key not in self._removed:
-                self._removed.append(key)
+            self._remove_later(key)
             return True
         if not self.exists(*key):
             return False
         try:
             self._resume(key, step)
             self._save(key)
+            Notes.add_removal(key)
             return self.remove(*key)
         finally:
             self._resume(caller, step)
@@ -398,7 +405,12 @@ class AtomicHost(FencingHost):
                 "remove_self can only be called in methods that may change a replicated object"
             )
             raise RuntimeError(message)
+        self._remove_later(key)
+
+    def _remove_later(self, key: Key) -> None:
         if key not in self._removed:
+            # The note is taken now: replicas may finish the removal in different steps.
+            Notes.add_removal(key)
             self._removed.append(key)
 
     def check_own_method(self, method: str, *, must_exist: bool = False) -> None:

@@ -9,6 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
+from concoord._concoord import Notes
 from concoord._host import determinism, inspection
 from concoord._host import version as _version
 from concoord._host import waits as _waits
@@ -16,6 +17,7 @@ from concoord._host.classes import CANCELLED_HOOK
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._models.effort import call_budget
+from concoord._unrecorded import unrecorded_methods
 from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -26,6 +28,12 @@ if TYPE_CHECKING:
 
 Step = tuple[int, int, int, str, "Key | None"]
 """The session, sequence number, thread, method, and the key of the object if a client calls one."""
+
+Ended = tuple[int, int, Any, "tuple[str, str, str] | None"]
+"""A parked call that has ended: its session, its sequence number, and its result or exception.
+
+The class, the name and the method that it has called are for the history, which version 1 lacks.
+"""
 
 
 class Host(abc.ABC):
@@ -66,6 +74,11 @@ class Host(abc.ABC):
     def set_version(self, version: int, /) -> None:
         """Follow the rules of this cluster version from now on."""
         _version.current = version
+
+    def unrecorded(self) -> dict[str, set[str] | None]:
+        """Return the `unrecorded_methods` of each class that has any."""
+        found = {name: unrecorded_methods(hosted.cls) for name, hosted in self._classes.items()}
+        return {name: methods for name, methods in found.items() if methods != set()}
 
     def begin_read(self, time_ms: int, /) -> None:
         """Begin calls that only read. `time_ms` is the time of the state that they read."""
@@ -168,24 +181,31 @@ class Host(abc.ABC):
 
     def _cancelled(self, key: Key, parked: Parked) -> None:
         if hasattr(self._classes[key[0]].cls, CANCELLED_HOOK):
-            self._call_internally(key, CANCELLED_HOOK, parked.command)
+            self._call_internally(
+                key, parked.command.client.session, CANCELLED_HOOK, parked.command
+            )
 
-    def _fire(self, key: Key, timer: Timer) -> None:
-        self._call_internally(key, timer.method, *timer.args, **timer.kwargs)
+    def _fire(self, key: Key, timer: Timer, session: int | None = None) -> None:
+        self._call_internally(key, session, timer.method, *timer.args, **timer.kwargs)
 
-    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
-        """Call a method for a timer or as a hook. Log exceptions, which have no other effect."""
+    def _call_internally(
+        self, key: Key, session: int | None, method: str, /, *args: Any, **kwargs: Any
+    ) -> None:
+        """Call a method for a timer, or as a hook for a session. Exceptions are only logged."""
         instance = self._enter(key)
         if instance is None:
             return
         waits = _waits.current()
         waits.step, waits.name = None, key[1]
+        Notes.begin_internal(key, method, args, kwargs, session)
         try:
             try:
-                getattr(instance, method)(*args, **kwargs)
+                Notes.end(getattr(instance, method)(*args, **kwargs), False)
             except UnblockingReturn as error:
                 waits.blocking_outcome(error)
+                Notes.end(error.returnvalue, False)
         except BaseException as error:
+            Notes.end(error, True)
             # Includes SystemExit, since the process also hosts other objects.
             where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
             sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")

@@ -16,6 +16,7 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any
 
+from concoord._concoord import Notes
 from concoord._host import determinism, inspection
 from concoord._host import waits as _waits
 from concoord._host.classes import LOST_HOOK
@@ -36,7 +37,7 @@ from concoord.exception import BlockingReturn, UnblockingReturn
 if TYPE_CHECKING:
     from concoord._concoord import Records
     from concoord._host.classes import Classes
-    from concoord._host.host import Step
+    from concoord._host.host import Ended, Step
     from concoord._host.object_waits import ObjectWaits
     from concoord._host.state import Pipe
     from concoord._host.waits import Key, Timer
@@ -66,7 +67,7 @@ class StoreHost(Host):
         self._with_sessions: set[Key] = set()
         """The changed objects that the end of a session may concern."""
         self._current: tuple[Key, Loaded] | None = None
-        self._ended: list[tuple[int, int, Any]] = []
+        self._ended: list[Ended] = []
         self._index = self._entry = self._clock = 0
         # Any header will do, as long as all replicas use the same one.
         self._strikes = self._objects.header(min(classes)).strikes if classes else Strikes()
@@ -92,7 +93,7 @@ class StoreHost(Host):
         if waits.has_sessions():
             self._with_sessions.add(key)
         if method := self._classes[key[0]].lost_hook_replacement:
-            self._call_internally(key, method)
+            self._call_internally(key, None, method)
             self._leave()
 
     def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
@@ -176,12 +177,12 @@ class StoreHost(Host):
             raise RuntimeError(message) from error
         return function(*args, **kwargs)
 
-    def take_ended(self) -> list[tuple[int, int, Any]]:
-        """Return the parked calls that ended: session, sequence number, result or exception."""
+    def take_ended(self) -> list[Ended]:
+        """Return the parked calls that ended."""
         if self._removed:
             self._finish_removals()
         if self._current is not None:
-            self._collect_ended(self._current[1].waits)
+            self._collect_ended(self._current[0], self._current[1].waits)
         ended, self._ended = self._ended, []
         return ended
 
@@ -279,6 +280,7 @@ class StoreHost(Host):
                 self._enter(key)
                 parked = found.waits.cancel(session, sequence)
                 if parked is not None:
+                    Notes.add_cancellation(key, parked.command.command, session, sequence)
                     self._cancelled(key, parked)
                 return True
         return False
@@ -292,8 +294,8 @@ class StoreHost(Host):
         for key in self._objects.stored_keys(class_name, SESSION):
             _, session, sequence = SESSION_KEY.unpack_from(key)
             if sequence:
-                error = removed_error(key[SESSION_KEY.size :].decode())
-                self._ended.append((session, sequence, error))
+                name = key[SESSION_KEY.size :].decode()
+                self._ended.append((session, sequence, removed_error(name), (class_name, name, "")))
 
     def exists(self, class_name: str, name: str) -> bool:
         """Return whether an object exists. This does not load it."""
@@ -429,16 +431,17 @@ class StoreHost(Host):
         (key, loaded), self._current = self._current, None
         _waits.set_current(self._nobody)
         waits = loaded.waits
-        self._collect_ended(waits)
+        self._collect_ended(key, waits)
         if waits.has_sessions():
             self._with_sessions.add(key)
         if self._due is not None:
             self._due.update(key, loaded)
 
-    def _collect_ended(self, waits: _waits.Waits) -> None:
+    def _collect_ended(self, key: Key, waits: _waits.Waits) -> None:
         for command, value in waits.take_ended():
             outcome = plain_outcome(value) if isinstance(command, _waits.PlainCommand) else value
-            self._ended.append((command.client.session, command.clientcommandnumber, outcome))
+            session, called = command.client.session, (*key, command.command)
+            self._ended.append((session, command.clientcommandnumber, outcome, called))
 
     def _peek(self, key: Key) -> Any:
         loaded = self._objects.find(key)
@@ -451,8 +454,10 @@ class StoreHost(Host):
     def _replace(self, key: Key, instance: Any) -> None:
         self._objects.replace(key, instance)
 
-    def _call_internally(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
-        super()._call_internally(key, method, *args, **kwargs)
+    def _call_internally(
+        self, key: Key, session: int | None, method: str, /, *args: Any, **kwargs: Any
+    ) -> None:
+        super()._call_internally(key, session, method, *args, **kwargs)
         self._finish_removals()
 
     def _finish_removals(self) -> None:
@@ -497,13 +502,14 @@ class StoreHost(Host):
             return
         self._enter(key)
         waits = found.waits
+        Notes.add_session_end(key, session)
         waits.end_session(session)
         is_muted = session == self._objects.header(key[0]).muted
         for call in [] if is_muted else waits.lost_calls(session):
             # An earlier call may have cancelled this one.
             if waits.stop_timer(call.number):
                 self._draws.step = ("timer", key, call.number)
-                self._fire(key, call)
+                self._fire(key, call, session)
         # A call that sets itself again must not keep the session from ending.
         for call in waits.lost_calls(session):
             waits.stop_timer(call.number)
@@ -559,7 +565,7 @@ class StoreHost(Host):
         loaded.sessions_seen = header.ended
         for session in unseen:
             self._draws.step = ("lost", key, session)
-            self._call_internally(key, LOST_HOOK, session)
+            self._call_internally(key, session, LOST_HOOK, session)
 
     def _drop_timer(self, key: Key) -> None:
         self._enter(key)

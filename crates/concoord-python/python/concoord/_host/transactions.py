@@ -32,19 +32,22 @@ class TransactionHost(AtomicHost):
         self._open_savepoint()
         self._transactions = 1
 
-    def begin_part(self, step: Step, /) -> None:
-        """Begin one of its calls. Random numbers continue, so equal calls get different ones."""
+    def begin_part(self, step: Step, /) -> bool:
+        """Begin one of its calls. Return whether it only reads.
+
+        Random numbers continue, so equal calls get different ones.
+        """
         self._finish_removals()
         self._leave()
         self._detach_woken()
         *_, method, key = step
         assert key is not None  # noqa: S101 - for type checkers
         if method in self._classes[key[0]].read_only:
-            return
-        if method == CREATE and self._peek(key) is not None:
-            return
-        self._resume(key, step)
-        self._save(key)
+            return True
+        if method != CREATE or self._peek(key) is None:
+            self._resume(key, step)
+            self._save(key)
+        return False
 
     def end_transaction(self, is_committed: bool, /) -> None:
         """Keep the effects of all calls, or undo them."""

@@ -26,7 +26,7 @@ from concoord._host.transactions import TransactionHost
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
-    from concoord._host.host import Step
+    from concoord._host.host import Ended, Step
     from concoord._host.state import Pipe
     from concoord._host.waits import Key, Timer, Waits
 
@@ -115,10 +115,10 @@ class BlockHost(Host):
         waits = _waits.current()
         waits.step, waits.key = step, step[4]
 
-    def take_ended(self) -> list[tuple[int, int, Any]]:
-        """Return the parked calls that ended: session, sequence number, result or exception."""
+    def take_ended(self) -> list[Ended]:
+        """Return the parked calls that ended."""
         ended = _waits.current().take_ended()
-        return [(each.client.session, each.clientcommandnumber, value) for each, value in ended]
+        return [(it.client.session, it.clientcommandnumber, value, None) for it, value in ended]
 
     def wake_at(self) -> int | None:
         """Return when the next timer is due, or `None`."""
@@ -134,7 +134,7 @@ class BlockHost(Host):
         """Release the locks of a session that ended, and call the hooks of all objects."""
         _waits.current().end_session(session)
         for key in [key for key in self._objects if self._classes[key[0]].has_lost_hook]:
-            self._call_internally(key, LOST_HOOK, session)
+            self._call_internally(key, session, LOST_HOOK, session)
 
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""

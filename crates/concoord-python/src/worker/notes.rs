@@ -1,0 +1,348 @@
+//! Collects what only the worker knows about a step, for the history of its replica.
+//!
+//! The replica records each call by itself. So a plain call takes no note, and sends nothing. Notes
+//! are for timers, hooks, inner calls, the parts of transactions and the ends of waits. They also
+//! say which values must be left out.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
+use concoord_protocol::history::{Act, Caller, Kept, Kind, Note, Status, append_part, encode};
+use concoord_protocol::limits::METHOD_BYTES_MAX;
+use concoord_protocol::message::{MethodCall, StepProgress};
+use concoord_protocol::value::Value;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyTuple};
+
+use crate::value::{sketch, sketch_arguments};
+
+/// Further inner calls of a step are only counted.
+const INNER_CALLS_MAX: u64 = 10_000;
+
+/// Further notes of a step go into another message.
+const MESSAGE_BYTES: usize = 256 << 10;
+
+/// For each class with such methods: the names of those that are `unrecorded`; `None` for all.
+pub(super) type Unrecorded = BTreeMap<String, Option<BTreeSet<String>>>;
+
+thread_local! {
+    static STEP: RefCell<StepNotes> = RefCell::default();
+}
+
+#[derive(Default)]
+struct StepNotes {
+    is_wanted: bool,
+    unrecorded: Unrecorded,
+    all: Vec<Noted>,
+    /// The acts that have begun and not ended, outermost first. The step's own act is one of them.
+    open: Vec<Open>,
+    inner_calls: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Open {
+    /// Its index in `all`. For the step's own act, that of the first note inside of it.
+    at: usize,
+    is_noted: bool,
+    caller: Option<CallId>,
+    is_hidden: bool,
+    /// Whether a hidden act inside of it has raised an exception, which its own may contain.
+    has_hidden_exception: bool,
+}
+
+#[derive(Default)]
+struct Noted {
+    depth: u8,
+    kind: Kind,
+    class: String,
+    name: String,
+    method: String,
+    caller: Option<CallId>,
+    arguments: Option<Bytes>,
+    outcome: Option<Outcome>,
+    hides_arguments: bool,
+    hides_outcome: bool,
+    is_undone: bool,
+}
+
+impl StepNotes {
+    fn is_unrecorded(&self, class: &str, method: &str) -> bool {
+        let methods = self.unrecorded.get(class);
+        methods.is_some_and(|it| it.as_ref().is_none_or(|it| it.contains(method)))
+    }
+
+    /// Begins an act. What a method does through `concoord.get` has its caller, and is hidden if the
+    /// method is.
+    fn begin(&mut self, mut noted: Noted, is_noted: bool) {
+        let is_inner = matches!(noted.kind, Kind::InnerCall | Kind::Removal);
+        let outer = self.open.last().copied().filter(|_| is_inner).unwrap_or_default();
+        let is_hidden = outer.is_hidden || self.is_unrecorded(&noted.class, &noted.method);
+        noted.caller = noted.caller.or(outer.caller);
+        let depth = u8::try_from(self.open.len()).unwrap_or(u8::MAX);
+        let (at, caller) = (self.all.len(), noted.caller);
+        self.open.push(Open { at, is_noted, caller, is_hidden, has_hidden_exception: false });
+        self.all.extend(is_noted.then_some(Noted { depth, hides_arguments: is_hidden, ..noted }));
+    }
+
+    fn end(&mut self, outcome: Option<Outcome>) {
+        let Some(open) = self.open.pop() else { return };
+        let hides_outcome = open.hides(outcome.as_ref());
+        if let (Some(outer), Some(Outcome::Raised(_))) = (self.open.last_mut(), &outcome) {
+            outer.has_hidden_exception |= hides_outcome;
+        }
+        if let Some(noted) = self.all.get_mut(open.at).filter(|_| open.is_noted) {
+            (noted.outcome, noted.hides_outcome) = (outcome, hides_outcome);
+        }
+    }
+}
+
+impl Open {
+    fn hides(&self, outcome: Option<&Outcome>) -> bool {
+        self.is_hidden || self.has_hidden_exception && matches!(outcome, Some(Outcome::Raised(_)))
+    }
+}
+
+impl Noted {
+    fn new(kind: Kind, (class, name): (&str, &str), method: &str) -> Self {
+        // A timer may have a name of any length.
+        let method = method.split_at(method.floor_char_boundary(METHOD_BYTES_MAX)).0.into();
+        Self { kind, class: class.into(), name: name.into(), method, ..Self::default() }
+    }
+
+    fn append_to(&self, to: &mut Vec<u8>) {
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let arguments = match &self.arguments {
+            None => Kept::Nothing,
+            Some(_) if self.hides_arguments => Kept::Hidden,
+            Some(arguments) => Kept::of(arguments, &mut first),
+        };
+        let without_outcome = if self.kind == Kind::Call { Status::Waiting } else { Status::Done };
+        let outcome =
+            self.outcome.as_ref().map_or(without_outcome, |it| Status::of(it, &mut second));
+        // The name and the result of an operation only say whether to record it, and as what.
+        let is_operation = matches!(self.kind, Kind::Creation | Kind::Removal);
+        let hides_outcome =
+            self.hides_outcome && !(is_operation && matches!(outcome, Status::Returned(_)));
+        let act = Act {
+            kind: self.kind,
+            class: &self.class,
+            name: &self.name,
+            method: if is_operation { "" } else { &self.method },
+            caller: self.caller.map(|call| Caller::new(call, &[])),
+            arguments,
+            is_undone: self.is_undone,
+            outcome: if hides_outcome { outcome.hidden() } else { outcome },
+        };
+        append_part(to, |to| encode(&Note::Act(self.depth, act), to));
+    }
+}
+
+/// Calls `change` if the replica keeps a history.
+fn with_notes(change: impl FnOnce(&mut StepNotes)) {
+    STEP.with_borrow_mut(|notes| notes.is_wanted.then(|| change(notes)));
+}
+
+pub(super) fn is_wanted() -> bool {
+    STEP.with_borrow(|notes| notes.is_wanted)
+}
+
+pub(super) fn set_wanted(is_wanted: bool) {
+    STEP.with_borrow_mut(|notes| notes.is_wanted = is_wanted);
+}
+
+pub(super) fn set_unrecorded(unrecorded: Unrecorded) {
+    STEP.with_borrow_mut(|notes| notes.unrecorded = unrecorded);
+}
+
+/// Begins the step's own act. Earlier notes are those of timers and hooks that ran before it.
+pub(super) fn begin_own(call: Option<&MethodCall>) {
+    with_notes(|notes| {
+        let is_hidden = call.is_some_and(|it| notes.is_unrecorded(&it.object.class, &it.method));
+        let (at, caller) = (notes.all.len(), call.map(|call| call.id));
+        notes.open.clear();
+        notes.open.push(Open { at, caller, is_hidden, ..Open::default() });
+    });
+}
+
+/// Ends the step, and adds its notes to its progress.
+pub(super) fn end_own(number: u64, outcome: Option<&Outcome>, to: &mut Vec<StepProgress>) {
+    with_notes(|notes| {
+        if let omitted @ 1.. =
+            std::mem::take(&mut notes.inner_calls).saturating_sub(INNER_CALLS_MAX)
+        {
+            let outcome = Value::from(omitted).encode().ok().map(Outcome::Returned);
+            notes.all.push(Noted { depth: 1, kind: Kind::Omission, outcome, ..Noted::default() });
+        }
+        let own = notes.open.drain(..).next().unwrap_or_default();
+        let (hides_arguments, hides_outcome) = (own.is_hidden, own.hides(outcome));
+        if notes.all.is_empty() && !hides_outcome {
+            return;
+        }
+        let mut bytes = Vec::new();
+        let before = notes.all.drain(..own.at).map(Some).collect::<Vec<_>>();
+        for noted in before.into_iter().chain([None]).chain(notes.all.drain(..).map(Some)) {
+            if bytes.len() > MESSAGE_BYTES {
+                to.push(StepProgress::Noted(number, std::mem::take(&mut bytes).into()));
+            }
+            match noted {
+                Some(noted) => noted.append_to(&mut bytes),
+                None => append_part(&mut bytes, |to| {
+                    encode(&Note::Own { hides_arguments, hides_outcome }, to);
+                }),
+            }
+        }
+        to.push(StepProgress::Noted(number, bytes.into()));
+    });
+}
+
+/// Begins a call of a transaction. One that only reads is not noted.
+pub(super) fn begin_part(call: &MethodCall, is_read: bool) {
+    with_notes(|notes| {
+        let kind = Act::call("", "", &call.method).kind;
+        let noted = Noted {
+            caller: Some(call.id),
+            arguments: (kind != Kind::Removal).then(|| call.arguments.clone()),
+            ..Noted::new(kind, (&call.object.class, &call.object.name), &call.method)
+        };
+        notes.begin(noted, !is_read);
+    });
+}
+
+/// Ends that call. Without an outcome, it would wait.
+pub(super) fn end_part(outcome: Option<&Outcome>) {
+    with_notes(|notes| notes.end(outcome.cloned()));
+}
+
+/// Notes the end of a parked call of that object and method.
+pub(super) fn add_wait_end(key: (&str, &str), method: &str, call: CallId, outcome: &Outcome) {
+    with_notes(|notes| {
+        notes.begin(Noted { caller: Some(call), ..Noted::new(Kind::WaitEnd, key, method) }, true);
+        // The step has not raised this exception, so it must not hide that of the step.
+        let is_hidden = notes.open.pop().is_some_and(|open| open.is_hidden);
+        if let Some(noted) = notes.all.last_mut() {
+            (noted.outcome, noted.hides_outcome) = (Some(outcome.clone()), is_hidden);
+        }
+    });
+}
+
+/// The notes of the running step. Outside of a worker whose replica keeps a history, no method does
+/// anything.
+#[pyclass(frozen, module = "concoord._concoord")]
+pub(crate) struct Notes;
+
+type Key<'py> = (Bound<'py, PyAny>, Bound<'py, PyAny>);
+
+#[pymethods]
+impl Notes {
+    /// Begins an inner call.
+    #[staticmethod]
+    #[pyo3(signature = (key, method, args, kwargs, is_read, /))]
+    fn begin_inner(
+        key: Key<'_>,
+        method: &Bound<'_, PyAny>,
+        args: &Bound<'_, PyTuple>,
+        kwargs: &Bound<'_, PyDict>,
+        is_read: bool,
+    ) {
+        let mut is_noted = false;
+        with_notes(|notes| {
+            notes.inner_calls += u64::from(!is_read);
+            is_noted = !is_read && notes.inner_calls <= INNER_CALLS_MAX;
+        });
+        if let Some(noted) = noted(Kind::InnerCall, &key, Some(method)) {
+            let arguments = is_noted.then(|| sketch_arguments(args, kwargs));
+            with_notes(|notes| notes.begin(Noted { arguments, ..noted }, is_noted));
+        }
+    }
+
+    /// Begins the call of a timer, or that of a hook for a session.
+    #[staticmethod]
+    #[pyo3(signature = (key, method, args, kwargs, session, /))]
+    fn begin_internal(
+        key: Key<'_>,
+        method: &Bound<'_, PyAny>,
+        args: &Bound<'_, PyTuple>,
+        kwargs: &Bound<'_, PyDict>,
+        session: Option<u64>,
+    ) {
+        let kind = if session.is_some() { Kind::Hook } else { Kind::Timer };
+        if let Some(noted) = noted(kind, &key, Some(method)) {
+            let caller = session.map(|session| call_id(session, 0));
+            let arguments = Some(sketch_arguments(args, kwargs));
+            with_notes(|notes| notes.begin(Noted { caller, arguments, ..noted }, true));
+        }
+    }
+
+    /// Ends the last call that has begun, with its result or its exception.
+    #[staticmethod]
+    #[pyo3(signature = (value, has_raised, /))]
+    fn end(value: &Bound<'_, PyAny>, has_raised: bool) {
+        let Some(open) = STEP.with_borrow(|it| it.open.last().copied().filter(|_| it.is_wanted))
+        else {
+            return;
+        };
+        let bytes = if open.is_noted { sketch(value) } else { Bytes::new() };
+        let outcome = if has_raised { Outcome::Raised(bytes) } else { Outcome::Returned(bytes) };
+        with_notes(|notes| notes.end(Some(outcome)));
+    }
+
+    /// Notes that the running method removes an object.
+    #[staticmethod]
+    #[pyo3(signature = (key, /))]
+    fn add_removal(key: Key<'_>) {
+        add(noted(Kind::Removal, &key, None));
+    }
+
+    /// Notes that an object releases what an ended session has held.
+    #[staticmethod]
+    #[pyo3(signature = (key, session, /))]
+    fn add_session_end(key: Key<'_>, session: u64) {
+        let caller = Some(call_id(session, 0));
+        add(noted(Kind::SessionEnd, &key, None).map(|noted| Noted { caller, ..noted }));
+    }
+
+    /// Notes that a client has cancelled a parked call.
+    #[staticmethod]
+    #[pyo3(signature = (key, method, session, sequence, /))]
+    fn add_cancellation(key: Key<'_>, method: &Bound<'_, PyAny>, session: u64, sequence: u64) {
+        if let Some(Noted { class, name, method, .. }) = noted(Kind::WaitEnd, &key, Some(method)) {
+            let cancelled = Outcome::Refused(Refusal::Cancelled);
+            add_wait_end((&class, &name), &method, call_id(session, sequence), &cancelled);
+        }
+    }
+
+    /// Returns how many notes the step has.
+    #[staticmethod]
+    pub(super) fn count() -> usize {
+        STEP.with_borrow(|notes| notes.all.len())
+    }
+
+    /// Marks all notes but the first `count` as undone.
+    #[staticmethod]
+    #[pyo3(signature = (count, /))]
+    pub(super) fn undo(count: usize) {
+        with_notes(|notes| notes.all.iter_mut().skip(count).for_each(|it| it.is_undone = true));
+    }
+}
+
+const fn call_id(session: u64, sequence: u64) -> CallId {
+    CallId { session: SessionId(session), sequence }
+}
+
+/// Begins a note, if notes are wanted. A name that is no valid text becomes empty.
+fn noted(kind: Kind, (class, name): &Key<'_>, method: Option<&Bound<'_, PyAny>>) -> Option<Noted> {
+    let text = |text: &Bound<'_, PyAny>| text.extract::<String>().unwrap_or_default();
+    is_wanted().then(|| {
+        Noted::new(kind, (&text(class), &text(name)), &method.map(text).unwrap_or_default())
+    })
+}
+
+fn add(noted: Option<Noted>) {
+    let Some(noted) = noted else { return };
+    with_notes(|notes| {
+        notes.begin(noted, true);
+        notes.end(None);
+    });
+}
