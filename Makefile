@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers compare compare-durable compare-locks compare-revisions clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -20,6 +20,7 @@ help:
 	@echo 'make compare-durable            the same, with all data on disk'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
 	@echo 'make compare-revisions BASE=REV this checkout and another revision, in alternating rounds'
+	@echo 'make compare-history            with and without the history, in alternating rounds'
 	@echo 'make clean                      delete the build and the virtual environment'
 
 demo:
@@ -87,6 +88,9 @@ compare-locks:
 
 compare-revisions:
 	@python3 scripts/revisions.py $(BASE)
+
+compare-history:
+	@python3 scripts/revisions.py --history
 
 clean:
 	rm -rf target .venv

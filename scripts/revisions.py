@@ -1,6 +1,7 @@
-"""Compare the speed of this checkout with that of another revision.
+"""Compare the speed of this checkout with that of another revision, or with itself without history.
 
     python scripts/revisions.py main --rounds 10
+    python scripts/revisions.py --history
 
 Each revision is built in release mode and measured with its own `concoord bench`, so that the
 protocol may differ. A round measures each load on one revision and then on the other. A figure is
@@ -60,7 +61,18 @@ LOADS = (
     Load("64 clients, durable", True, ("--clients", "64")),
     Load("1 client, hosted", False, ("--clients", "1"), HOSTED),
     Load("64 clients, hosted", False, ("--clients", "64"), HOSTED),
+    Load("64 clients, hosted, durable", True, ("--clients", "64"), HOSTED),
 )
+
+
+class Variant(NamedTuple):
+    """One side of the comparison."""
+
+    name: str
+    program: Path
+    python: Path
+    options: tuple[str, ...] = ()
+    """Further options of the replicas."""
 
 
 class Figures(NamedTuple):
@@ -122,7 +134,7 @@ def isolate_network() -> None:
 
 @contextlib.contextmanager
 def running_replicas(
-    program: Path, python: Path, class_name: str, folder: str, *, durable: bool
+    program: Path, python: Path, class_name: str, folder: str, *options: str, durable: bool
 ) -> Iterator[tuple[str, list[subprocess.Popen[str]]]]:
     """Run replicas in a folder. Yield their addresses and their processes."""
     replicas: list[subprocess.Popen[str]] = []
@@ -130,7 +142,7 @@ def running_replicas(
     try:
         for number in range(REPLICAS):
             command = [str(program), "replica", "-a", "127.0.0.1", "-o", class_name]
-            command += ["--python", str(python)]
+            command += ["--python", str(python), *options]
             command += ["-b", addresses[0]] if addresses else []
             command += ["--data-dir", f"{folder}/{number}"] if durable else []
             replica = subprocess.Popen(
@@ -149,12 +161,13 @@ def running_replicas(
                 replica.stdout.close()
 
 
-def measure(program: Path, load: Load, seconds: float) -> Figures:
+def measure(variant: Variant, load: Load, seconds: float) -> Figures:
     """Start replicas, put them under a load, and stop them."""
+    _, program, python, options = variant
     with tempfile.TemporaryDirectory(prefix="data-", dir=program.parent) as folder:
         Path(folder, "hosted.py").write_text(HOSTED_SOURCE)
         with running_replicas(
-            program, python_of(program), load.object, folder, durable=load.durable
+            program, python, load.object, folder, *options, durable=load.durable
         ) as (address, replicas):
             words = ("-o", load.object, *load.words, "--seconds", str(seconds), "-b", address)
             before = cpu_seconds(replicas)
@@ -176,37 +189,57 @@ def cpu_seconds(replicas: list[subprocess.Popen[str]]) -> float:
     return ticks / TICKS
 
 
+def variants_of(options: argparse.Namespace) -> tuple[Variant, Variant]:
+    """Build what is needed. Return the variant to compare with, and the other one."""
+    before = None if options.history else build(options.revision)
+    if options.program is None:
+        program = build(None)
+        now = Variant("now", program, python_of(program))
+    else:
+        now = Variant("now", options.program.resolve(), Path(sys.executable))
+    if before is None:
+        return now._replace(name="off", options=("--history", "0")), now._replace(name="on")
+    return Variant("before", before, python_of(before)), now
+
+
 def main() -> int:
-    """Measure both revisions and print a row for each load."""
+    """Measure both variants and print a row for each load."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("revision", help="the revision to compare this checkout with")
+    other = parser.add_mutually_exclusive_group(required=True)
+    other.add_argument("revision", nargs="?", help="the revision to compare this checkout with")
+    other.add_argument("--history", action="store_true", help="compare it with `--history 0`")
+    parser.add_argument(
+        "--program", type=Path, help="a build of this checkout, whose package this Python has"
+    )
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--seconds", type=float, default=2, help="how long each load runs")
-    parser.add_argument("--least", type=float, default=0.95, help="the ratio that passes")
+    parser.add_argument("--least", type=float, help="the ratio that passes (0.95; history: 0.9)")
     options = parser.parse_args()
-    programs = {"before": build(options.revision), "now": build(None)}
+    least = options.least or (0.9 if options.history else 0.95)
+    variants = variants_of(options)
     isolate_network()
     figures: dict[tuple[str, str], list[Figures]] = {}
     for number in range(1, options.rounds + 1):
         print(f"round {number} of {options.rounds}", file=sys.stderr)
         for load in LOADS:
-            for name, program in programs.items():
-                figures.setdefault((load.name, name), []).append(
-                    measure(program, load, options.seconds)
+            for variant in variants:
+                figures.setdefault((load.name, variant.name), []).append(
+                    measure(variant, load, options.seconds)
                 )
-    head = f"{'':26}{'calls/s before':>15}{'now':>10}{'ratio':>7}"
-    print(head + f"{'µs CPU/call before':>20}{'now':>8}{'ratio':>7}")
+    first, second = (variant.name for variant in variants)
+    head = f"{'':28}{'calls/s ' + first:>15}{second:>10}{'ratio':>7}"
+    print(head + f"{'µs CPU/call ' + first:>20}{second:>8}{'ratio':>7}")
     passes = True
     for load in LOADS:
-        before, now = ([*zip(*figures[load.name, name], strict=True)] for name in programs)
+        before, now = ([*zip(*figures[load.name, name], strict=True)] for name in (first, second))
         (rate, rate_now), (cpu, cpu_now) = (
             (median(old), median(new)) for old, new in zip(before, now, strict=True)
         )
         # Both ratios are better where they are larger.
         faster, cheaper = rate_now / rate, cpu / cpu_now
-        passes &= min(faster, cheaper) >= options.least
+        passes &= min(faster, cheaper) >= least
         print(
-            f"{load.name:26}{rate:15,.0f}{rate_now:10,.0f}{faster:7.2f}"
+            f"{load.name:28}{rate:15,.0f}{rate_now:10,.0f}{faster:7.2f}"
             f"{cpu:20.1f}{cpu_now:8.1f}{cheaper:7.2f}"
         )
     return 0 if passes else 1
