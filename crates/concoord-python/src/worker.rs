@@ -188,7 +188,6 @@ impl<'py> Service<'py> {
             }
             ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.begin(version, &calls)?;
-                notes::set_wanted(calls.first().is_some_and(|call| call.wants_notes));
                 let skips_first = calls.first().is_some_and(|call| call.step.is_skipped());
                 // Timers fire first, and may issue fencing tokens.
                 running::set_first_token(calls.first().map_or(0, |call| call.first_token));
@@ -275,6 +274,7 @@ impl<'py> Service<'py> {
             self.use_store(true)?;
             self.host.fetch(calls)?;
         }
+        notes::set_wanted(calls.first().is_some_and(|call| call.wants_notes));
         self.host.set_version(version)
     }
 
