@@ -434,10 +434,10 @@ def test_token_for_one_queue_reaches_its_jobs_and_no_others(cluster, tmp_path):
                 stored._call(method)
 
 
-def test_upgrade_adds_the_classes_that_jobs_need():
+def test_upgrade_adds_the_classes_that_jobs_need(tmp_path):
     def upgrade(*words):
         command = [*CONCOORD, "upgrade", "-b", cluster.address, *words]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
+        return subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path)
 
     with Cluster(1, "booking.Booking") as cluster, Jobs(cluster.address) as jobs:
         task = jobs.task(lambda job: 1)

@@ -81,9 +81,9 @@ class Handle(Generic[R]):
 class Task(tasks.BaseTask, Generic[P, R]):
     """A function that workers run as a job."""
 
-    if TYPE_CHECKING:
-
-        def _signature(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def _signature(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Let type checkers compare the task with `Positional`. Nothing calls this."""
+        raise NotImplementedError
 
     @overload
     async def start(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]: ...
@@ -136,7 +136,7 @@ class Jobs(Proxy, tasks.Registry):
     @overload
     def task(self, function: Callable[Concatenate[Job, P], R], /) -> Task[P, R]: ...
     @overload
-    def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
+    def task(self, function: None = None, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Make a function a task. Unless it is an `async def`, it runs in a thread."""
         return self._register(Task, function, options)
