@@ -323,6 +323,7 @@ def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch
     objects._host.may_create = False
     with pytest.raises(QuotaError):
         queue.start("task")
+    assert not queue.store_step("deleted", 1, "step", b"", 0)
     while taken := take(queue):
         assert queue.finish(taken[0]["id"], taken[0]["token"], b"")
     assert len(queue.find("done")["jobs"]) == 30

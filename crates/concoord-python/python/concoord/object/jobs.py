@@ -24,7 +24,7 @@ import uuid
 from typing import Any
 
 import concoord
-from concoord.exception import BlockingReturn, NoSuchJobError
+from concoord.exception import BlockingReturn, NoSuchJobError, QuotaError
 from concoord.object.jobpage import JobPage, add_at_root, discard_at_root
 from concoord.object.storedjob import (
     CANCELLED,
@@ -255,9 +255,11 @@ class Jobs:
         """For workers: store the result of a step. Return False if the token is no longer valid."""
         check_name("the name of a step", name)
         check_number("seconds", seconds)
-        if job := _held(id, token):
-            job.store_step(name, _encoded(result), seconds)
-        return bool(job)
+        # This is the most frequent call, so it saves the inner call of `_held`.
+        try:
+            return _job(id).store_step(token, name, _encoded(result), seconds)
+        except QuotaError:  # the job was deleted, and can't be created
+            return False
 
     @concoord.atomic
     def suspend(

@@ -130,10 +130,14 @@ class StoredJob:
         return self.state == RUNNING and self.attempts[-1]["token"] == token
 
     @concoord.internal
-    def store_step(self, name: str, result: bytes, seconds: float) -> None:
-        """Store the result of a step that has taken this long. A repeated call has no effect."""
-        if name not in self.steps:
+    def store_step(self, token: int, name: str, result: bytes, seconds: float) -> bool:
+        """Store the result of a step that has taken this long, once. Return `is_held(token)`."""
+        if self.state is None:
+            concoord.remove_self()
+        is_held = self.is_held(token)
+        if is_held and name not in self.steps:
             self._add_step(name, "step", result).update(started=time.time() - seconds)
+        return is_held
 
     @concoord.internal
     def suspend(self, name: str, kind: str, seconds: float | None) -> Move | bytes:
