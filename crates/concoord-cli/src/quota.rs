@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Client, Options as ClientOptions};
+use concoord_protocol::events::{EventUsage, LIMIT_KEYWORD};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size};
@@ -26,6 +27,9 @@ pub(crate) struct Options {
     /// Set how much memory its data may take on each replica
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     memory_quota: Option<u64>,
+    /// Set how many bytes of events it keeps of hosted objects, and also of the others
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    events: Option<u64>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -44,8 +48,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Refused, text));
     }
     let chosen = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
-    if chosen != ChosenQuotas::default() {
-        client.call(Operation::SetQuotas.method(), &chosen.to_arguments())?;
+    if chosen != ChosenQuotas::default() || options.events.is_some() {
+        let mut arguments = chosen.to_arguments();
+        arguments.keyword.extend(options.events.map(|bytes| (LIMIT_KEYWORD.into(), bytes.into())));
+        client.call(Operation::SetQuotas.method(), &arguments)?;
     }
     // The replica that has answered the call has applied the change.
     let address = client.status()?.replica.address;
@@ -69,9 +75,11 @@ pub(crate) fn ask(boot: &str, timeout: Duration) -> Result<Option<QuotaStatus>, 
 
 pub(crate) fn to_json(status: &QuotaStatus) -> Json {
     let of = |quota| json!({ "used": status.usage.of(quota), "quota": status.limits.of(quota) });
+    let EventUsage { limit, hosted, built_in } = status.events;
     json!({
         "stored": of(Quota::Stored),
         "memory": of(Quota::Memory),
+        "events": { "hosted": hosted, "built_in": built_in, "limit": limit },
         "records": status.records,
         "refusing": status.refusing.name(),
     })
@@ -98,7 +106,11 @@ fn to_table(status: &QuotaStatus) -> String {
         rows.push([&[quota.name().into()], &sizes[..], &[grouped(percent)]].concat());
     }
     let refusal = refusal(status.refusing).unwrap_or("no calls are refused");
-    format!("{}\n\n{} records; {refusal}", table(&rows), grouped(status.records))
+    let EventUsage { limit, hosted, built_in } = status.events;
+    let [limit, hosted, built_in] = [limit, hosted, built_in].map(Size);
+    let events =
+        format!("events: {hosted} of hosted objects, {built_in} of others; at most {limit} each");
+    format!("{}\n\n{events}\n{} records; {refusal}", table(&rows), grouped(status.records))
 }
 
 const fn refusal(refusing: Refusing) -> Option<&'static str> {

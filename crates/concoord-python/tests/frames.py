@@ -259,6 +259,15 @@ class Woken(NamedTuple):
     outcome: object
 
 
+class Emitted(NamedTuple):
+    """An object has published an event."""
+
+    of: str
+    name: str
+    value: object
+    place: int
+
+
 class Written(NamedTuple):
     size: int
     has_sets: bool
@@ -323,6 +332,8 @@ class Reader:
             return (number, Noted(self.bytes()))
         if kind == 1:
             return (number, Parked())
+        if kind == 3:
+            return (number, Emitted(self.text(), self.text(), decode(self.bytes()), self.varint()))
         return (number, Woken(self.varint(), self.varint(), self.outcome()))
 
     def parameter(self):
@@ -546,7 +557,7 @@ class WorkerProcess:
         self.send(apply(*entry, notes=self.notes is not None))
         done = []
         # Results may arrive in several parts.
-        while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken):
+        while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken | Emitted):
             kind, part, self.wake_at = self.answer()
             assert kind == "done"
             for progress in part:

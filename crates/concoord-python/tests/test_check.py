@@ -82,6 +82,7 @@ VARIANTS = [
         "@concoord.readonly\ndef f(self): concoord.call_later(1, 'f')",
     ),
     ("removal in a read", "@readonly", "@concoord.readonly\ndef f(self): concoord.remove_self()"),
+    ("event in a read", "@readonly", "@concoord.readonly\ndef f(self): concoord.emit(1)"),
     ("token in a read", "@readonly", "@concoord.readonly\ndef f(self): concoord.fencing_token()"),
     (
         "get in a timer",

@@ -7,14 +7,17 @@ use bytes::Bytes;
 use concoord_protocol::call::{CallId, Guard, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::json_mark::is_marked;
-use concoord_protocol::message::{HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress};
+use concoord_protocol::message::{
+    Emitted, HostedCall, HostedStep, Listed, MethodCall, Query, StepProgress,
+};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 use pyo3::exceptions::PyBaseException;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::{PyList, PyString};
 
 use super::{notes, running};
 use crate::value::{arguments_to_python, encode_raised, encode_result};
@@ -29,13 +32,21 @@ pub(super) struct Host<'py> {
     unnamed_class: Option<String>,
     /// Whether any method receives its `Command`, and so can make its caller wait.
     passes_commands: bool,
+    /// Its `Outbox`, once the classes are loaded.
+    outbox: Option<Bound<'py, PyList>>,
     /// The cluster version of the current request. Results that a release has changed depend on it.
     version: Version,
 }
 
 impl<'py> Host<'py> {
     pub(super) const fn new(object: Bound<'py, PyAny>) -> Self {
-        Self { object, unnamed_class: None, passes_commands: false, version: Version::V1 }
+        Self {
+            object,
+            unnamed_class: None,
+            passes_commands: false,
+            outbox: None,
+            version: Version::V1,
+        }
     }
 
     pub(super) fn set_version(&mut self, version: Version) -> PyResult<()> {
@@ -50,6 +61,7 @@ impl<'py> Host<'py> {
     pub(super) fn refresh(&mut self) -> PyResult<()> {
         self.unnamed_class = self.object.getattr("unnamed_class")?.extract()?;
         self.passes_commands = self.object.getattr("passes_commands")?.is_truthy()?;
+        self.outbox = Some(self.object.getattr("outbox")?.cast_into()?);
         Ok(())
     }
 
@@ -91,6 +103,7 @@ impl<'py> Host<'py> {
         let outcome = self.run_guarded(number, step, to)?;
         self.add_woken(number, to)?;
         notes::end_own(number, outcome.as_ref(), to);
+        self.add_emitted(number, matches!(outcome, None | Some(Outcome::Returned(_))), to)?;
         to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
         Ok(())
     }
@@ -316,6 +329,24 @@ impl<'py> Host<'py> {
 
     fn raise(&self, error: &PyErr) -> Outcome {
         Outcome::Raised(encode_raised(self.object.py(), error, self.version))
+    }
+
+    /// Adds the events of the timers and hooks before a step, and its own if it has succeeded.
+    fn add_emitted(
+        &self,
+        number: u64,
+        has_succeeded: bool,
+        to: &mut Vec<StepProgress>,
+    ) -> PyResult<()> {
+        let Some(outbox) = self.outbox.as_ref().filter(|it| !it.is_empty()) else { return Ok(()) };
+        for event in
+            outbox.call_method1(intern!(outbox.py(), "take"), (has_succeeded,))?.try_iter()?
+        {
+            let ((class, name), value, place, _): (_, PyBackedBytes, _, u64) = event?.extract()?;
+            let (object, value) = (ObjectName { class, name }, Bytes::copy_from_slice(&value));
+            to.push(StepProgress::Emitted(number, Box::new(Emitted { object, value, place })));
+        }
+        Ok(())
     }
 
     /// Adds the calls that the call with this number has woken.

@@ -127,6 +127,7 @@ async def found_with_asyncio(session: concoord.Session, room: AsyncRoom) -> None
 
 
 def fenced(room: Room, door: Door, awaited: AsyncRoom, awaited_door: AsyncDoor) -> None:
+    concoord.emit({"paid": 5})
     assert_type((concoord.caller().name, concoord.fencing_token()), tuple[str, int])
     assert_type(room.guarded_by(door, 7), Room)
     assert_type(awaited.guarded_by(awaited_door, 7), AsyncRoom)

@@ -13,6 +13,7 @@ use concoord_auth::Identity;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::call::{Access, Call, ConnectionId};
+use concoord_protocol::events::chosen_limit;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{
@@ -278,7 +279,9 @@ impl Clients {
                 let chosen = ChosenQuotas::from_arguments(&arguments).unwrap_or_default();
                 let named =
                     |quota: Quota| Some(format!("{} {}", quota.option(), chosen.of(quota)?));
-                let named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
+                let mut named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
+                let events = chosen_limit(&arguments).unwrap_or_default();
+                named.extend(events.map(|bytes| format!("--events {bytes}")));
                 self.audit.request("quota", identity, source, &named.join(" "));
             }
             Access::Code => self.audit.request("code", identity, source, &call.method),

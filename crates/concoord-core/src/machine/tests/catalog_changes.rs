@@ -9,6 +9,9 @@ use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::value::Exception;
 use serde::{Deserialize, Serialize};
 
+use concoord_protocol::events::EventFilter;
+use concoord_protocol::message::Emitted;
+
 use super::*;
 use crate::object::{BoundCall, Context, Object, Output, Reply};
 
@@ -140,6 +143,27 @@ fn cluster_without_worker_gains_a_class_and_loses_it_again() {
     harness.decide(Ok(()));
     assert!(!harness.machine.has_worker() && harness.steps().is_empty());
     assert_eq!(harness.machine.due(), None);
+}
+
+#[test]
+fn renamed_class_keeps_its_events_also_those_that_a_slow_worker_reports_later() {
+    let mut harness = Harness::of(hosting);
+    harness.call(1, 1, &object("a.First", "x"), "work");
+    let old = harness.hosted()[0].number;
+    harness.change(&["b.One", "a.Second"], renaming("a.First", "b.One"));
+    harness.call(1, 2, &object("a.First", "x"), "work");
+    let marks = harness.machine.event_marks();
+    for (number, class) in [(old, "a.First"), (harness.hosted()[0].number, "b.One")] {
+        let event = Emitted { object: object(class, "x"), value: class.into(), place: 0 };
+        assert!(harness.machine.take_events(&StepProgress::Emitted(number, event.into())));
+    }
+    let woken: Vec<_> = harness.machine.events_after(marks).unwrap().map(|it| (it.0, it.1)).collect();
+    assert_eq!(woken, [("b.One", "x"); 2]);
+    for class in ["", "a.First", "b.One"] {
+        let page = harness.machine.read_events(&object(class, "x"), &EventFilter::All, 0, 100);
+        let values: Vec<_> = page.unwrap().events.into_iter().map(|it| it.value).collect();
+        assert_eq!(values, ["a.First", "b.One"]);
+    }
 }
 
 #[test]

@@ -35,7 +35,7 @@ impl Saved {
         machine
     }
 
-    fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         self.store.head().unwrap().unwrap().view.summaries().digest()
     }
 }

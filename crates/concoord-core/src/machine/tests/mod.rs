@@ -6,6 +6,7 @@ mod keyed_calls;
 mod large_results;
 mod loaded_machines;
 mod lost_steps;
+mod published_events;
 mod quotas;
 mod recorded_acts;
 mod spellings;

@@ -70,6 +70,8 @@ class Savepoint(NamedTuple):
     ended: int
     """How many parked calls had ended before it."""
     removed: list[Key]
+    emitted: int
+    """How many events the outbox had before it."""
 
 
 class AtomicHost(FencingHost):
@@ -216,7 +218,8 @@ class AtomicHost(FencingHost):
 
     def _open_savepoint(self) -> Savepoint:
         self._detach_woken()
-        self._savepoints.append(Savepoint({}, len(self._ended), self._removed.copy()))
+        ended, removed = len(self._ended), self._removed.copy()
+        self._savepoints.append(Savepoint({}, ended, removed, len(self.outbox)))
         return self._savepoints[-1]
 
     def _detach_woken(self) -> None:
@@ -256,6 +259,7 @@ class AtomicHost(FencingHost):
         del self._ended[savepoint.ended :]
         self._detached = self._ended, savepoint.ended
         self._removed = savepoint.removed
+        del self.outbox[savepoint.emitted :]
 
     def check_get(self, cls: type, name: str) -> None:
         """Raise an error if the running method can't use that object."""
@@ -296,7 +300,7 @@ class AtomicHost(FencingHost):
         method = self._classes[key[0]].internal_names.get(method, method)
         self._check_call(key, method)
         caller, waits = self._changing(), _waits.current()
-        step, caller_name = waits.step, waits.name
+        step, caller_name, emitted = waits.step, waits.name, len(self.outbox)
         args, kwargs = copy((args, kwargs)) if kwargs else (copy(args), kwargs)
         is_read = method in self._classes[key[0]].read_only
         self._callers.append(caller)
@@ -309,6 +313,7 @@ class AtomicHost(FencingHost):
             result = copy(result)
         except BaseException as error:
             Notes.end(error, True)
+            del self.outbox[emitted:]
             if (copied := detached(error)) is error:
                 raise
             raise copied from copied.__cause__
@@ -412,6 +417,16 @@ class AtomicHost(FencingHost):
             # The note is taken now: replicas may finish the removal in different steps.
             Notes.add_removal(key)
             self._removed.append(key)
+
+    def emit(self, value: object) -> None:
+        """Add an event of the current object."""
+        key = self._changing()
+        if self._is_creating:
+            raise RuntimeError(other_objects.NOT_WITHOUT_CALL.format("concoord.emit"))
+        if key is None:
+            message = "emit can only be called in methods that may change a replicated object"
+            raise RuntimeError(message)
+        self.outbox.add(key, encode(value))
 
     def check_own_method(self, method: str, *, must_exist: bool = False) -> None:
         """Report a method that the current object lacks. `_create` checks a new one."""

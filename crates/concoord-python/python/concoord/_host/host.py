@@ -14,6 +14,7 @@ from concoord._host import determinism, inspection
 from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.classes import CANCELLED_HOOK
+from concoord._host.emitted import Outbox
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._models.effort import call_budget
@@ -45,6 +46,7 @@ class Host(abc.ABC):
         self._draws = determinism.draws
         self.end = determinism.end
         self.passes_commands = any(hosted.with_command for hosted in classes.values())
+        self.outbox = Outbox()
         self.on_failure: Callable[[BaseException], object] = lambda _: None
         """Gets the exception of each timer or hook, after it was logged."""
 
@@ -209,7 +211,10 @@ class Host(abc.ABC):
             # Includes SystemExit, since the process also hosts other objects.
             where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
             sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
+            self.outbox.end_call(False)
             self.on_failure(error)
+        else:
+            self.outbox.end_call(True)
 
 
 def removed_error(name: str) -> Exception:

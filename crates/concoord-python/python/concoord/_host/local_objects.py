@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _findings
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
+from concoord._concoord import decode
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.callers import Caller
@@ -71,6 +72,7 @@ class LocalObjects:
         self._host.running_caller = lambda: self._running
         self._failures: list[BaseException] = []
         self._host.on_failure = self._failures.append
+        self._published: dict[Key, list[bytes]] = {}
 
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
@@ -95,6 +97,13 @@ class LocalObjects:
     def remove(self, cls: type, name: str = "") -> bool:
         """Remove an object with its timers. Return whether it existed."""
         return cast("bool", self._call(self._key(cls, name), None, REMOVE))
+
+    def emitted(self, cls: type, name: str = "") -> list[Any]:
+        """Return the values of all events that an object has published with `concoord.emit`."""
+        key = self._key(cls, name)
+        for event in self._host.outbox.take(True):
+            self._published.setdefault(event.key, []).append(event.value)
+        return [decode(value) for value in self._published.get(key, [])]
 
     def transaction(self) -> Block:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
@@ -168,8 +177,11 @@ class LocalObjects:
         with _Isolated(self._host):
             self._begin(key, method, guard)
             try:
-                return self._execute(key, guard, method, args, kwargs)
+                result = self._execute(key, guard, method, args, kwargs)
+                self._host.outbox.end_call(True)
+                return result
             finally:
+                self._host.outbox.end_call(False)
                 self._host.take_ended()
 
     def _execute(self, key: Key, guard: Guard | None, method: str, args: Any, kwargs: Any) -> Any:
@@ -213,6 +225,7 @@ class LocalObjects:
                 raise FailedCall(len(results), copied) from None
             finally:
                 host.end_transaction(len(results) == len(calls))
+                host.outbox.end_call(len(results) == len(calls))
                 host.take_ended()
         return results
 

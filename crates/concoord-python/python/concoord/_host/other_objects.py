@@ -48,6 +48,8 @@ class Objects(Protocol):
 
     def issue_token(self) -> int: ...
 
+    def emit(self, value: object) -> None: ...
+
 
 _objects: Objects | None = None
 
@@ -83,7 +85,7 @@ def atomic(method: F) -> F:
     """Make a method all or nothing, and let it call other objects through `get`.
 
     If it raises an exception, nothing has happened: no object was changed, created or removed, no
-    timer was set or cancelled, and no call was woken.
+    timer was set or cancelled, no call was woken, and no event was published.
     """
 
     @functools.wraps(method)
@@ -149,6 +151,16 @@ def fencing_token() -> int:
     the method `__concoord_guards__(self, token)` of this object returns True.
     """
     return _current("concoord.fencing_token", NOT_WITHOUT_CALL).issue_token()
+
+
+def emit(value: object, /) -> None:
+    """Publish an event of the current object, for the readers of `concoord.events`.
+
+    The value is copied at once, and may be anything that a method can return. It is published when
+    the call, timer or hook ends, unless that raises an exception. One call may emit 10,000 events,
+    of 4 MiB together. Constructors, read-only methods and migrations can't emit.
+    """
+    _current("concoord.emit", NOT_WITHOUT_CALL).emit(value)
 
 
 def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:

@@ -79,7 +79,8 @@ STORING_METHODS = r"append(left)? | add | insert | setdefault | put"
 CHANGING_METHODS = rf"""{STORING_METHODS} | extend(left)? | (\w+_)?update | pop(left|item)? | remove
     | discard | clear | sort | reverse | rotate | subtract | move_to_end"""
 CHANGING_FUNCTIONS = r"next | (set|del)attr | heapq\.heap\w+ | bisect\.insort\w* | random\.shuffle"
-CHANGING_CALLS = r"concoord\.(remove(_self)?|fencing_token|call_later|call_when_lost|cancel_later)"
+CHANGING_CALLS = r"""concoord\.(remove(_self)? | fencing_token | emit | call_later | call_when_lost
+    | cancel_later)"""
 PICKLE_HOOKS = (SNAPSHOT, "__getstate__", "__reduce__", "__reduce_ex__")
 
 Fault = tuple[str, str]
