@@ -27,6 +27,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         bootstrap: "127.0.0.1:1".parse().unwrap(),
         certificate: None,
         hosts: Vec::new(),
+        origins: vec!["http://localhost:5173".parse().unwrap()],
         timeout: Duration::from_secs(1),
         idle_timeout: Duration::from_secs(1),
         faults: None,

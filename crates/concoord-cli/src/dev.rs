@@ -16,7 +16,7 @@ use std::time::Duration;
 use concoord::Interface;
 use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
 use concoord_core::builtin::counter;
-use concoord_gateway::{FaultInjection, GatewayConfig};
+use concoord_gateway::{AllowedOrigin, FaultInjection, GatewayConfig};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{Interfaces, Prefer, READY_MADE};
 use concoord_protocol::code::Code;
@@ -46,6 +46,9 @@ pub(crate) struct Options {
     /// Loopback port of the gateway and the console [default: 8140 if it is free]
     #[arg(long)]
     port: Option<u16>,
+    /// Let the pages of this site use the gateway, such as `http://localhost:5173`; may be repeated
+    #[arg(long, value_name = "ORIGIN")]
+    allow_origin: Vec<AllowedOrigin>,
     /// The Python in which the classes can be imported
     #[arg(long)]
     python: Option<PathBuf>,
@@ -84,7 +87,7 @@ pub(crate) fn run(
         let start = |address: &SocketAddr| ReplicaProcess::start(Rc::clone(&cluster), *address);
         let replicas: Rc<[ReplicaProcess]> = cluster.addresses.iter().map(start).collect();
         let result = tokio::select! {
-            failure = serve(&cluster, &replicas, listener, token, &interfaces) => failure,
+            failure = serve(&cluster, &replicas, (listener, &options.allow_origin), token, &interfaces) => failure,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
             _ = hangup.recv() => Ok(()),
@@ -130,7 +133,7 @@ fn load_interfaces(classes: &[String], python: &Path) -> Result<Vec<Interface>, 
 async fn serve(
     cluster: &DevCluster,
     replicas: &Rc<[ReplicaProcess]>,
-    listener: TcpListener,
+    (listener, origins): (TcpListener, &[AllowedOrigin]),
     token: Token,
     interfaces: &[Interface],
 ) -> Result<(), Failure> {
@@ -151,6 +154,7 @@ async fn serve(
         bootstrap: cluster.bootstrap().parse()?,
         certificate: None,
         hosts: Vec::new(),
+        origins: origins.into(),
         timeout: CALL_TIMEOUT,
         idle_timeout: gateway::IDLE_TIMEOUT,
         faults: Some(FaultInjection { token, inject }),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use concoord_gateway::{Certificate, GatewayConfig};
+use concoord_gateway::{AllowedOrigin, Certificate, GatewayConfig};
 use concoord_server::observe::logging;
 use tokio::net::TcpListener;
 
@@ -43,6 +43,9 @@ pub(crate) struct Options {
     /// IP addresses and localhost]
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
+    /// Let the pages of this site use the gateway, such as `https://app.example.com`; may be repeated
+    #[arg(long, value_name = "ORIGIN")]
+    allow_origin: Vec<AllowedOrigin>,
     /// Timeout of a call in seconds, without the time that it waits for a lock or an item
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
     timeout: Duration,
@@ -66,6 +69,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         bootstrap: options.boot.parse()?,
         certificate,
         hosts: options.host.clone(),
+        origins: options.allow_origin.clone(),
         timeout: options.timeout,
         idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
         faults: None,

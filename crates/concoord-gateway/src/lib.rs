@@ -1,7 +1,7 @@
 //! The gateway: a client of a cluster that serves HTTP and JSON, and the console.
 //!
 //! ```text
-//! connection ─▶ site ─▶ routes ─▶ tokens ─▶ calls, watch, overview, openapi ─▶ replicas
+//! connection ─▶ site ─▶ routes ─▶ tokens ─▶ calls, event_stream, overview, openapi ─▶ replicas
 //!                │        │          └─▶ sessions
 //!                │        └─▶ the files of the console
 //!                └─ refuses foreign hosts and cross-site requests
@@ -19,6 +19,7 @@ mod budget;
 mod calls;
 mod connections;
 mod console;
+mod event_stream;
 mod inventory;
 mod objects;
 mod openapi;
@@ -40,6 +41,7 @@ use concoord_auth::Token;
 use concoord_protocol::address::Address;
 
 pub use self::connections::{Certificate, CertificateError, serve, serve_stream};
+pub use self::site::{AllowedOrigin, OriginError};
 
 /// The configuration of a gateway.
 pub struct GatewayConfig {
@@ -50,6 +52,8 @@ pub struct GatewayConfig {
     /// The names that the `Host` header may contain, besides IP addresses and `localhost`. Pages
     /// under these names may use the gateway.
     pub hosts: Vec<String>,
+    /// The origins of other sites whose pages may use the gateway.
+    pub origins: Vec<AllowedOrigin>,
     /// How long a call may take. Waiting at its object, as for a lock, does not count.
     pub timeout: Duration,
     /// How long a connection may wait for its next request, once it has shown a valid token.

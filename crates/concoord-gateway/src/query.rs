@@ -73,15 +73,18 @@ pub(crate) fn name_in_query(name: &str) -> String {
 /// the parameter is a `str`. Several texts make a list. A worker knows the type, and corrects this.
 pub(crate) fn guess(method: &Method, name: &str, texts: &[String]) -> Value {
     let is_text = method.parameters.iter().any(|it| it.name == name && it.annotation == "str");
-    let value = |text: &String| {
-        let parsed = concoord_json::arguments(&format!("[{text}]")).ok().filter(|_| !is_text);
-        let single = parsed.and_then(|it| <[Value; 1]>::try_from(it.positional).ok());
-        single.map_or_else(|| text.as_str().into(), |[value]| value)
-    };
+    let value = |text: &String| if is_text { text.as_str().into() } else { json_or_text(text) };
     match texts {
         [text] => value(text),
         _ => Value::List(texts.iter().map(value).collect()),
     }
+}
+
+/// Returns the value of a text if that is JSON, and otherwise the text.
+pub(crate) fn json_or_text(text: &str) -> Value {
+    let parsed = concoord_json::arguments(&format!("[{text}]")).ok();
+    let single = parsed.and_then(|it| <[Value; 1]>::try_from(it.positional).ok());
+    single.map_or_else(|| text.into(), |[value]| value)
 }
 
 const fn is_named(parameter: &Parameter) -> bool {

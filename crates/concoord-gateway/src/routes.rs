@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use concoord::ObjectName;
-use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::ACCESS_CONTROL_ALLOW_ORIGIN;
 use hyper::http::request::Parts;
+use hyper::{Method, Request};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
@@ -19,8 +20,8 @@ use crate::request::{header, parameters};
 use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{
-    FaultInjection, GatewayConfig, ReplicaFault, console, inventory, objects, openapi, overview,
-    site, watch,
+    FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, inventory, objects,
+    openapi, overview, site, watch,
 };
 
 pub(crate) struct Gateway {
@@ -42,15 +43,24 @@ impl Gateway {
     }
 
     pub(crate) async fn answer(&self, request: Request<Incoming>, peer: &HttpPeer) -> HttpReply {
-        self.check_and_route(request, peer).await.unwrap_or_else(|problem| problem.to_reply())
+        let (head, body) = request.into_parts();
+        let origin = site::allowed_origin(&head.headers, &self.config.origins);
+        let reply = self.check_and_route(&head, body, origin.is_some(), peer).await;
+        let mut reply = reply.unwrap_or_else(|problem| {
+            event_stream::retry_later(&head, &problem).unwrap_or_else(|| problem.to_reply())
+        });
+        // No reply may be cached, so it needs no `Vary`.
+        reply.headers_mut().extend(origin.map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
+        reply
     }
 
     async fn check_and_route(
         &self,
-        request: Request<Incoming>,
+        head: &Parts,
+        body: Incoming,
+        is_from_allowed_site: bool,
         peer: &HttpPeer,
     ) -> Result<HttpReply, Problem> {
-        let (head, body) = request.into_parts();
         // Health checks send any host name, or none.
         if head.uri.path() == "/livez" {
             return Ok(reply::whole("text/plain", "ok\n"));
@@ -59,11 +69,15 @@ impl Gateway {
         if let Some(file) = console::file(head.uri.path()) {
             return Ok(file);
         }
-        site::check_origin(&head.headers, &self.config.hosts)?;
+        if !is_from_allowed_site {
+            site::check_origin(&head.headers, &self.config.hosts)?;
+        } else if head.method == Method::OPTIONS {
+            return Ok(site::preflight());
+        }
         // Read no body before the replicas have accepted the token.
-        let token_client = self.tokens.authenticate(&head).await?;
+        let token_client = self.tokens.authenticate(head).await?;
         peer.admit(&token_client.budget)?;
-        self.route(&head, body, &token_client, peer.ip).await.inspect_err(|problem| {
+        self.route(head, body, &token_client, peer.ip).await.inspect_err(|problem| {
             if problem.kind == ProblemKind::InvalidToken {
                 self.tokens.remove(&token_client.token);
             }
@@ -89,6 +103,9 @@ impl Gateway {
                 return self.call(head, None, token_client, (class, method)).await;
             }
             ("POST", ["transaction"]) => return self.transaction(head, body, token_client).await,
+            ("GET", ["events", class]) => {
+                return event_stream::start(head, token_client, class).await;
+            }
             ("GET", ["watch", class]) => {
                 let [name] = parameters(head, ["name"])?;
                 let class = token_client.classes_with(class).await?.find(class)?.class.clone();

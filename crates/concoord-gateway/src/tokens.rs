@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options, Value};
-use concoord_auth::{TOKEN_BYTES_MAX, Token};
+use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
 use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
@@ -23,6 +23,9 @@ use tokio::time::timeout;
 use crate::budget::Budget;
 use crate::problem::{Problem, ProblemKind};
 use crate::request::header;
+
+/// The query parameter for the token, in a request for events. `EventSource` can't send a header.
+pub(crate) const TOKEN_PARAMETER: &str = "token";
 
 /// Maximum number of tokens with a connection.
 const TOKENS_MAX: usize = 1024;
@@ -77,7 +80,22 @@ impl Tokens {
 
     /// Returns the client for the token of a request. The replicas check a new token.
     pub(crate) async fn authenticate(&self, head: &Parts) -> Result<Rc<TokenClient>, Problem> {
-        let text = bearer_token(head)?;
+        let Some(text) = token_in_url(head) else { return self.check(bearer_token(head)?).await };
+        let token_client = self.check(&text).await?;
+        // URLs reach the logs of proxies. The replicas have confirmed the claim.
+        if let Ok(Identity::Client { rights, until: Some(_), .. }) =
+            token_client.token.claim().parse()
+            && rights.iter().all(|(right, _)| right == Right::Read)
+        {
+            return Ok(token_client);
+        }
+        Err(ProblemKind::MissingRight.with(
+            "a token in a URL may only read, and must expire: create one with `concoord key client \
+             NAME --read PATTERN --expires 1d`, or send this one in the header `Authorization`",
+        ))
+    }
+
+    async fn check(&self, text: &str) -> Result<Rc<TokenClient>, Problem> {
         let token: Token = text.parse().map_err(|error| ProblemKind::InvalidToken.with(error))?;
         if let Some(known) = self.find(&token) {
             return Ok(known);
@@ -213,6 +231,12 @@ impl Classes {
     }
 }
 
+fn token_in_url(head: &Parts) -> Option<String> {
+    let query = head.uri.query().filter(|_| head.uri.path().starts_with("/v1/events/"))?;
+    let mut parameters = form_urlencoded::parse(query.as_bytes());
+    parameters.find(|(name, _)| name == TOKEN_PARAMETER).map(|(_, text)| text.into_owned())
+}
+
 fn bearer_token(head: &Parts) -> Result<&str, Problem> {
     // The text of a token is longer than its wire form, but not twice as long.
     match header(head, "Authorization")?.and_then(|value| value.split_once(' ')) {
@@ -254,7 +278,7 @@ fn check_cluster(own: ClusterId, found: ClusterId) -> Result<(), Problem> {
 
 /// Converts an error from connecting or from reading the interfaces. The HTTP client's call has not
 /// run yet, so an unknown outcome becomes `Unavailable`.
-fn unavailable(error: concoord::Error) -> Problem {
+pub(crate) fn unavailable(error: concoord::Error) -> Problem {
     if let concoord::Error::TimedOut { reason, .. } = error {
         ProblemKind::Unavailable.with(reason.as_deref().unwrap_or("no replica answers in time"))
     } else if error.outcome_unknown() {

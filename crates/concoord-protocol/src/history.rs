@@ -361,4 +361,3 @@ impl<'a> Note<'a> {
         postcard::from_bytes(bytes).ok()
     }
 }
-

@@ -157,7 +157,8 @@ fn renamed_class_keeps_its_events_also_those_that_a_slow_worker_reports_later() 
         let event = Emitted { object: object(class, "x"), value: class.into(), place: 0 };
         assert!(harness.machine.take_events(&StepProgress::Emitted(number, event.into())));
     }
-    let woken: Vec<_> = harness.machine.events_after(marks).unwrap().map(|it| (it.0, it.1)).collect();
+    let woken: Vec<_> =
+        harness.machine.events_after(marks).unwrap().map(|it| (it.0, it.1)).collect();
     assert_eq!(woken, [("b.One", "x"); 2]);
     for class in ["", "a.First", "b.One"] {
         let page = harness.machine.read_events(&object(class, "x"), &EventFilter::All, 0, 100);
