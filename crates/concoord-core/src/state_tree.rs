@@ -35,8 +35,8 @@ const OPENED_CHARS: usize = 10_000;
 pub struct Node {
     kind: String,
     pub(crate) text: String,
-    /// The content, if the node is a short text. As a key it is then a step.
-    name: Option<String>,
+    /// The step to the value of which this is the key. Only a short text is one.
+    step: Option<PathStep>,
     size: Option<usize>,
     children: Option<Vec<(String, PathStep, Self)>>,
     next: Option<usize>,
@@ -55,7 +55,7 @@ impl Node {
 
     /// Creates the label of an attribute.
     pub(crate) fn attribute(name: &str) -> Self {
-        Self { name: (cut(name) == name).then(|| name.into()), ..Self::leaf("", name) }
+        Self { step: step_by(name), ..Self::leaf("", name) }
     }
 
     /// Replaces the text.
@@ -133,7 +133,7 @@ impl<'a> Place<'a> {
     pub(crate) fn text(self, kind: &str, text: &str, quote: fn(String) -> String) -> Option<Node> {
         let piece = |start, count| quote(text.chars().skip(start).take(count).collect());
         let node = self.piece(kind, text.chars().count(), piece)?;
-        Some(Node { name: (cut(text) == text).then(|| text.into()), ..node })
+        Some(Node { step: step_by(text), ..node })
     }
 
     /// Returns the node of a value that is shown in pieces. `piece` gets a start and a length.
@@ -207,10 +207,11 @@ impl Parent<'_> {
             self.node.next = Some(position);
             return false;
         }
-        let Node { text, name, .. } =
+        let Node { text, step, .. } =
             label(place.of_key()).unwrap_or_else(|| Node::leaf("", &position.to_string()));
-        if let [step, path @ ..] = place.path {
-            if matches!(step, PathStep::Name(step) if step != name.as_ref().unwrap_or(&text)) {
+        if let [wanted, path @ ..] = place.path {
+            let name = if let Some(PathStep::Name(name)) = &step { name } else { &text };
+            if matches!(wanted, PathStep::Name(wanted) if wanted != name) {
                 return true;
             }
             self.found = open(Place { path, ..place });
@@ -218,7 +219,7 @@ impl Parent<'_> {
         }
         self.room -= 1;
         let child = open(Place { offset: 0, level: place.level + 1, ..place }).unwrap_or_default();
-        let step = name.map_or(PathStep::Position(position), PathStep::Name);
+        let step = step.unwrap_or(PathStep::Position(position));
         self.node.children.get_or_insert_default().push((text, step, child));
         true
     }
@@ -239,6 +240,10 @@ impl Parent<'_> {
         let text = format!("{}({})", node.kind, texts.join(", "));
         Some(node.with_text(&text))
     }
+}
+
+fn step_by(name: &str) -> Option<PathStep> {
+    (cut(name) == name).then(|| PathStep::Name(name.into()))
 }
 
 fn cut(text: &str) -> String {

@@ -1,5 +1,6 @@
 //! Writes values as JSON for an export: as plain JSON, except where that would lose data.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use concoord_protocol::value::{Instance, InstanceKind, Value};
@@ -76,8 +77,12 @@ fn complete(value: &mut Value) {
 fn has_distinct_keys(pairs: &[(Value, Value)]) -> bool {
     let mut seen = HashSet::new();
     pairs.iter().all(|(key, _)| {
-        let json = AsPlainJson(key).to_string();
-        let text = if json.starts_with('"') { json } else { AsPlainJson(&json.into()).to_string() };
-        !RESERVED.contains(&text.trim_matches('"')) && seen.insert(text)
+        let text = if let Value::Str(text) = key {
+            Cow::Borrowed(text.as_str())
+        } else {
+            let json = AsPlainJson(key).to_string();
+            Cow::Owned(serde_json::from_str(&json).unwrap_or(json))
+        };
+        !RESERVED.contains(&&*text) && seen.insert(text)
     })
 }

@@ -102,6 +102,9 @@ class Cabinet:
         self.numbers = {f"n{number}": number for number in range(count)}
         self.long, self.huge = "ä" * 25_000, 1 << 100_000
 
+    def inflate(self):
+        self.padding = "x" * (1 << 20)
+
     def entangle(self, depth):
         self.me, self.ring, self.chain, self.doubled = self, [1], None, [0]
         self.ring.append(self.ring)

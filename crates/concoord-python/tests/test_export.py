@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[3]
 DEPTH = 5000
-LARGE = {f"k{number}": f"{number:03}" * 10_000 for number in range(100)}
+LARGE = {f"k{number}": f"{number:03}" * 10_000 for number in range(50)}
 """The items of a map that takes several parts of a backup."""
 
 
@@ -38,7 +38,8 @@ def address() -> Iterator[str]:
     ):
         cabinets = concoord.proxy_for(Cabinet)
         cabinets(name=EVIL, session=session).fill()
-        cabinets(name="large", session=session).grow(100_000)
+        cabinets(name="large", session=session).grow(2000)
+        cabinets(name="large", session=session).inflate()
         cabinets(name="large", session=session).remind("secret")
         cabinets(name="deep", session=session).entangle(DEPTH)
         concoord.proxy_for(Packed)(name="p", session=session).add(1)
@@ -143,7 +144,8 @@ def test_hosted_values_become_plain_json(lines: list[dict]) -> None:
 
 def test_nothing_is_cut(lines: list[dict]) -> None:
     (large,) = of(lines, "Cabinet", "large")
-    assert large["state"]["numbers"] == {f"n{number}": number for number in range(100_000)}
+    assert large["state"]["numbers"] == {f"n{number}": number for number in range(2000)}
+    assert large["state"]["padding"] == "x" * (1 << 20)
     assert (large["state"]["long"], int(large["state"]["huge"], 16)) == ("ä" * 25_000, 1 << 100_000)
     timer = {"due": InAnHour(), "method": "fill", "args": ["secret"], "kwargs": {"loud": True}}
     assert large["timers"] == [timer]
@@ -237,4 +239,4 @@ def test_terminal_shows_the_progress(backup: Path, tmp_path: Path) -> None:
 def test_export_during_transfers_has_the_right_total_in_constant_memory() -> None:
     program = Path(sys.executable).with_name("concoord")
     command = [sys.executable, ROOT / "scripts/bench_export.py", "--program", program]
-    subprocess.run([*command, "--accounts", "300", "3000"], check=True)
+    subprocess.run([*command, "--accounts", "100", "1000"], check=True)

@@ -12,15 +12,15 @@ use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::value::Value;
 use concoord_protocol::version::Versions;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::encoding::CapturedState;
 use super::records::{Kind, TABLE};
+use super::version1::old_records;
 use crate::builtin::built_in;
 use crate::error::RestoreError;
 use crate::format::durable::Snapshot;
-use crate::object::{ItemChange, SavedItem};
+use crate::object::SavedItem;
 
 /// The key and the value of each record of a part of a table.
 pub type Records<'a, E> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), E>> + 'a>;
@@ -86,7 +86,7 @@ impl SavedObjects {
         is_wanted: impl Fn(&str) -> bool,
         mut take: impl FnMut(&ObjectName, SavedPart) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut old = self.records_of_version1()?;
+        let mut old = old_records::of(&self.0.state, &self.0.objects)?;
         let [mut names, objects, mut items, mut timers] =
             [Kind::Name, Kind::Object, Kind::Item, Kind::Timer].map(|kind| {
                 let Some(old) = &mut old else {
@@ -107,34 +107,6 @@ impl SavedObjects {
             }
         }
         Ok(())
-    }
-
-    /// Returns the records that the objects would have in a store; `None` if there is a store.
-    fn records_of_version1(&self) -> Result<Option<BTreeMap<Vec<u8>, Bytes>>, RestoreError> {
-        let CapturedState { state, objects, .. } = &self.0;
-        if state.has_store() {
-            return Ok(None);
-        }
-        let mut records = BTreeMap::new();
-        for (id, snapshot) in objects {
-            let name = state.directory.name(*id).ok_or(RestoreError::UnnamedObject)?;
-            let (mut saved, mut items) = (snapshot.clone(), Vec::new());
-            if let Some(mut object) = built_in(&name.class) {
-                object.restore(snapshot)?;
-                saved = object.save(&mut items).into();
-            }
-            records.insert(Kind::Name.key(id), encoded(name));
-            records.insert(Kind::Object.key(id), saved);
-            for item in items {
-                if let ItemChange::Put(key, value) = item {
-                    records.insert([Kind::Item.key(id), key].concat(), value);
-                }
-            }
-            for (due, number) in state.waits.timers(*id) {
-                records.insert(Kind::Timer.key(&(id, number)), encoded(&due));
-            }
-        }
-        Ok(Some(records))
     }
 }
 
@@ -194,10 +166,6 @@ impl<E> Cursor<'_, E> {
         }
         Ok(None)
     }
-}
-
-fn encoded(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("encoding into memory can't fail").into()
 }
 
 fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestoreError> {

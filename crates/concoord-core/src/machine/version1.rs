@@ -6,6 +6,7 @@
 //! and a checkpoint only makes the worker reload its objects. `old_state` has its format.
 
 pub(super) mod object_rules;
+pub(super) mod old_records;
 mod old_state;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 /// The modules of the core. Each one imports only from those before it.
 const LAYERS: &[&str] = &[
     "error",
+    "state_tree",
     "object",
     "classes",
     "builtin",

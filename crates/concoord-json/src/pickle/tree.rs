@@ -15,7 +15,7 @@ use crate::complete::fields;
 const DEPTH_MAX: usize = 40;
 
 /// So many values may be repeated, and [`COPIES_FACTOR`] more for each that is not.
-const COPIES_MIN: usize = 1 << 20;
+const COPIES_MIN: usize = 100_000;
 
 const COPIES_FACTOR: usize = 16;
 
