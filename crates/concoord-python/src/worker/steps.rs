@@ -98,9 +98,17 @@ impl<'py> Host<'py> {
         }
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
-        self.object.call_method1(intern!(self.object.py(), "begin_step"), (self.begun(step),))?;
+        let begin_step = intern!(self.object.py(), "begin_step");
+        let method = self.object.call_method1(begin_step, (self.begun(step),))?;
         notes::begin_own(step.call());
-        let outcome = self.run_guarded(number, step, to)?;
+        let outcome = match step {
+            HostedStep::Call(call)
+                if !method.is_none() && call.guard.is_none() && !is_marked(&call.arguments) =>
+            {
+                running::with_caller(Some(call), || self.call_found(&method, call))?
+            }
+            _ => self.run_guarded(number, step, to)?,
+        };
         self.add_woken(number, to)?;
         notes::end_own(number, outcome.as_ref(), to);
         self.add_emitted(number, matches!(outcome, None | Some(Outcome::Returned(_))), to)?;
@@ -195,13 +203,21 @@ impl<'py> Host<'py> {
     /// Runs a call, which may be parked or wake parked calls. `finder` is the method of the host that
     /// returns what to call.
     fn call(&self, finder: &Bound<'py, PyString>, call: &MethodCall) -> PyResult<Option<Outcome>> {
-        let error = match self.find(finder, call) {
-            Ok(method) => match self.execute(&method, call) {
-                Ok(outcome) => return Ok(Some(outcome)),
-                Err(error) => error,
-            },
+        match self.find(finder, call) {
+            Ok(method) => self.call_found(&method, call),
             // The constructor failed.
-            Err(error) => return Ok(Some(self.raise(&error))),
+            Err(error) => Ok(Some(self.raise(&error))),
+        }
+    }
+
+    fn call_found(
+        &self,
+        method: &Bound<'py, PyAny>,
+        call: &MethodCall,
+    ) -> PyResult<Option<Outcome>> {
+        let error = match self.execute(method, call) {
+            Ok(outcome) => return Ok(Some(outcome)),
+            Err(error) => error,
         };
         let blocking =
             self.object.call_method1("blocking_outcome", (error.value(self.object.py()),));

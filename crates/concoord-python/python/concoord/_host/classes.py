@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sys
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import determinism, model_state, pickling, signatures
@@ -16,6 +17,7 @@ from concoord._host.load import LoadError, add_current_folder, load_class
 from concoord._host.state import ObjectSerializer, describe
 from concoord._interface import (
     COMMAND,
+    INIT,
     READ_ONLY,
     callables_of,
     interface_of,
@@ -79,6 +81,13 @@ class HostedClass:
         )
         self.lazy = signatures.lazy_methods(cls)
         self.changing_nothing = {*self.read_only, *self.lazy}
+        self.plain = {
+            method: attribute
+            for method, attribute in self.callables.items()
+            if type(attribute) is FunctionType
+            if method not in {INIT, *self.changing_nothing, *self.with_command}
+        }
+        """The methods that may change an object, and need nothing but it and their arguments."""
         self.checked = {GUARDS_HOOK, *self.read_only} if CHECK_READONLY in os.environ else set()
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)

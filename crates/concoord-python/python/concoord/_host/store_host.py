@@ -14,6 +14,7 @@ import itertools
 import math
 import pickle
 import sys
+from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import Notes
@@ -131,24 +132,31 @@ class StoreHost(Host):
         self._leave()
         super().begin_read(time_ms)
 
-    def begin_step(self, step: Step, /) -> None:
-        """Begin a step. Each call passes here, so the usual case calls no further method."""
+    def begin_step(self, step: Step, /) -> Any:
+        """Begin a step. Each call passes here, so the usual case calls no further method.
+
+        For a plain method of an object that exists, return what `method` would.
+        """
         call_budget.steps = 0
         if self._removed:
             self._finish_removals()
-        key = step[4]
+        key, method = step[4], None
         if key is not None:
             if self._is_ending or self._has_overdue_timers or self._hooked:
                 self._do_share_of(key)
             current = self._current
             if current is None or current[0] != key or current[1].entry != self._entry:
-                self._enter(key)
+                instance = self._enter(key)
                 _waits.current().step = step
             else:
-                current[1].waits.step = step
+                instance, current[1].waits.step = current[1].instance, step
+            function = self._classes[key[0]].plain.get(step[3])
+            if function is not None and instance is not None:
+                method = MethodType(function, instance)
         # Random numbers depend on the step only, so that they don't change if another step of the
         # entry is skipped, or was executed by an earlier worker.
         self._draws.step = step
+        return method
 
     def _do_share_of(self, key: Key) -> None:
         self._end_pending_sessions(key)
