@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use concoord::{Client, Options as ClientOptions, Value};
+use concoord::{
+    Arguments, CallOptions, Client, Error, ObjectName, Options as ClientOptions, Refusal, Value,
+};
 use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use serde_json::Value as Json;
 
 use super::cluster_options::ClusterOptions;
-use super::exit::{EXIT_CODES, Failure};
+use super::exit::{EXIT_CODES, Failure, unexpected_answer};
 use super::holders::{field, head, rows};
 use super::objects::call_for_all;
 use super::output::{say_result, table, text};
@@ -36,7 +38,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let after = |last: Option<&Value>| {
         last.and_then(|last| field(last, "id")).cloned().into_iter().collect()
     };
-    let all = call_for_all(&client, Operation::ListHeld.method(), after, timeout)?;
+    let mut all = call_for_all(&client, Operation::ListHeld.method(), after, timeout)?;
+    all.extend(held_hosted(&client, timeout)?);
     let mut table_rows = vec![head(&["CLASS", "NAME"])];
     for object in &all {
         let class = field(object, "class").map_or_else(String::new, text);
@@ -47,4 +50,23 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let objects = all.iter().map(to_json).collect();
     say_result(options.json, &Json::Array(objects), &table(&table_rows));
     Ok(())
+}
+
+/// Returns the hosted objects that have holders.
+fn held_hosted(client: &Client, timeout: Duration) -> Result<Vec<Value>, Failure> {
+    let options = CallOptions { object: Some(ObjectName::default()), ..CallOptions::default() };
+    let (method, mut all) = (Operation::ListHeldHosted.method(), Vec::new());
+    loop {
+        let after = ["class", "name"].map(|key| all.last().and_then(|it| field(it, key)).cloned());
+        let arguments =
+            Arguments { positional: after.into_iter().flatten().collect(), keyword: vec![] };
+        match client.call_as(&options, method, &arguments, timeout, &mut || false) {
+            // Release 2.0 lacks the operation.
+            Err(Error::Refusal(Refusal::NoSuchMethod { .. })) => return Ok(all),
+            Ok(Value::List(page)) if page.is_empty() => return Ok(all),
+            Ok(Value::List(page)) => all.extend(page),
+            Ok(_) => return Err(unexpected_answer()),
+            Err(error) => return Err(error.into()),
+        }
+    }
 }

@@ -26,6 +26,8 @@ pub enum Operation {
     ListObjects,
     /// Lists the objects that have holders or waiters.
     ListHeld,
+    /// Lists one page of the hosted objects that have holders, after a class and a name.
+    ListHeldHosted,
     /// Returns a [`ClassList`](crate::classes::ClassList). A cluster of version 1 may refuse it.
     ListClasses,
     /// Returns the cluster's [`Code`](crate::code::Code::to_value).
@@ -55,7 +57,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -63,6 +65,7 @@ impl Operation {
         Self::Inspect,
         Self::ListObjects,
         Self::ListHeld,
+        Self::ListHeldHosted,
         Self::ListClasses,
         Self::GetCode,
         Self::GetInterfaces,
@@ -94,6 +97,7 @@ impl Operation {
             Self::Inspect => "__concoordinspect__",
             Self::ListObjects => "__concoordobjects__",
             Self::ListHeld => "__concoordheld__",
+            Self::ListHeldHosted => "__concoordheldhosted__",
             Self::ListClasses => "__concoordclasses__",
             Self::GetCode => "__concoordcode__",
             Self::GetInterfaces => "__concoordinterfaces__",
@@ -131,7 +135,14 @@ impl Operation {
     /// enter the log, so its [`Call::received`](crate::call::Call::received) must be empty.
     #[must_use]
     pub const fn must_bypass_log(self) -> bool {
-        matches!(self, Self::Inspect | Self::GetOutcome | Self::ListClasses | Self::GetSchemas)
+        matches!(
+            self,
+            Self::Inspect
+                | Self::GetOutcome
+                | Self::ListHeldHosted
+                | Self::ListClasses
+                | Self::GetSchemas
+        )
     }
 
     /// Returns the kind of access that the operation needs.
@@ -143,7 +154,9 @@ impl Operation {
             Self::Create => Access::Write,
             Self::Remove => Access::Reset,
             Self::Inspect => Access::Inspect,
-            Self::ListObjects | Self::ListHeld | Self::ListClasses => Access::List,
+            Self::ListObjects | Self::ListHeld | Self::ListHeldHosted | Self::ListClasses => {
+                Access::List
+            }
             Self::Revoke => Access::Revoke,
             Self::GetCode | Self::Upgrade => Access::Code,
             Self::SetQuotas => Access::Quotas,

@@ -309,7 +309,10 @@ fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_
     }
     let concerns_hosted = if matches!(
         operation,
-        Operation::ListObjects | Operation::ListClasses | Operation::GetSchemas
+        Operation::ListObjects
+            | Operation::ListClasses
+            | Operation::GetSchemas
+            | Operation::ListHeldHosted
     ) {
         !state.catalog.code.interfaces.is_empty()
     } else {
@@ -351,6 +354,13 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
         }
         if operation == Operation::ListClasses {
             return Query::Classes(queries::classes(state, objects));
+        }
+        if operation == Operation::ListHeldHosted {
+            let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+            let [Value::Str(class), Value::Str(name)] = arguments.positional.as_slice() else {
+                return Query::Held(None);
+            };
+            return Query::Held(Some(ObjectName { class: class.clone(), name: name.clone() }));
         }
         if operation == Operation::ListObjects {
             let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
@@ -484,6 +494,7 @@ fn query(
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas, _) => Ok(Value::None),
+        (Operation::ListHeldHosted, _) => Ok(Value::List(Vec::new())),
         (other, _) => unreachable!("{other:?} is no query"),
     }
 }

@@ -162,11 +162,24 @@ pub(super) fn with_timers(state: &State, name: &ObjectName, described: Value) ->
     Value::Map(fields)
 }
 
-/// Completes a description from the worker, which knows only the `session` of each holder and waiter.
+/// Completes a description from the worker, or a list of them. The worker knows only the `session` of
+/// each holder and waiter.
 pub(super) fn name_parties(state: &State, described: Outcome) -> Outcome {
     let Outcome::Returned(encoded) = &described else { return described };
-    let Ok(Value::Map(mut fields)) = Value::decode(encoded) else { return described };
-    for (key, list) in &mut fields {
+    let Ok(mut value) = Value::decode(encoded) else { return described };
+    if let Value::List(objects) = &mut value {
+        for object in objects {
+            add_origins(state, object);
+        }
+    } else {
+        add_origins(state, &mut value);
+    }
+    outcome_of(Ok(value))
+}
+
+fn add_origins(state: &State, described: &mut Value) {
+    let Value::Map(fields) = described else { return };
+    for (key, list) in fields {
         let (Value::Str(key), Value::List(parties)) = (key, list) else { continue };
         for party in parties.iter_mut().filter(|_| key == "holders" || key == "waiters") {
             if let Value::Map(known) = party
@@ -177,7 +190,6 @@ pub(super) fn name_parties(state: &State, described: Outcome) -> Outcome {
             }
         }
     }
-    outcome_of(Ok(Value::Map(fields)))
 }
 
 pub(super) fn no_object(name: &ObjectName) -> Exception {

@@ -204,6 +204,8 @@ pub enum Query {
     /// As [`Query::Describe`], but the worker adds the timers, holders and waiters. The number is
     /// that of [`Query::State`].
     Waits(Outcome, Outcome, i64),
+    /// The result of [`Operation::ListHeldHosted`], whose sessions the replica then names.
+    Held(Option<ObjectName>),
 }
 
 /// A part of a list of names.
@@ -342,7 +344,7 @@ impl HostedStep {
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
                 Query::Describe(..) | Query::State(..) | Query::Waits(..) => Some(&mut call.object),
-                Query::Names(..) | Query::Classes(_) | Query::Schemas => None,
+                Query::Names(..) | Query::Classes(_) | Query::Schemas | Query::Held(_) => None,
             },
             Self::RemoveClass(_)
             | Self::EndSession(_)

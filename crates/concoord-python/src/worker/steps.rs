@@ -296,6 +296,10 @@ impl<'py> Host<'py> {
                 let completed = self.with_waits(call, described, *clock_start_ms);
                 return Ok(completed.unwrap_or_else(|| missing.clone()));
             }
+            Query::Held(after) => {
+                let after = after.as_ref().map(|it| (&it.class, &it.name));
+                return Ok(self.outcome(host.call_method1("show_held", (after,))));
+            }
             Query::Schemas => return Ok(self.outcome(host.call_method0("json_schemas"))),
             Query::Classes(list) => {
                 let mut list = list.clone();

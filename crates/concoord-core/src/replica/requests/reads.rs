@@ -159,7 +159,10 @@ impl Reads {
             && let Some((connection, call)) = self.waiting.pop_front()
         {
             let (sequence, bytes) = (call.sequence, call.arguments.len());
-            let is_description = call.method == Operation::Describe.method();
+            let is_description = matches!(
+                Operation::of(&call.method),
+                Some(Operation::Describe | Operation::ListHeldHosted)
+            );
             let read = machine.hosted_read(call);
             self.hosted_bytes += bytes + READ_BYTES;
             self.hosted

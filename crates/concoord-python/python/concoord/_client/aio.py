@@ -220,7 +220,7 @@ class Proxy(Subscriptable):
     async def holders(self) -> list[Party]:
         """Return the holders of the object, in the order in which they acquired it."""
         try:
-            return parties(await call(self._client, DESCRIBE, (), {}))
+            return parties(await call(self._client, DESCRIBE, (True,), {}))
         except LookupError:
             # The object does not exist yet.
             return []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import itertools
+import math
 import sys
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
 
@@ -54,7 +55,10 @@ class Party(NamedTuple):
     """The address from which the client is connected, as the replicas see it."""
     session: int
     since: float
-    """When it acquired the object: seconds since 1970, by the clock of the replicas."""
+    """When it acquired the object: seconds since 1970, by the clock of the replicas.
+
+    It is `math.nan` for the locks of `concoord.threadingobject`, which don't store it.
+    """
 
 
 class Proxy(Subscriptable):
@@ -203,7 +207,7 @@ class Proxy(Subscriptable):
         If the object's class has its own method `holders`, use `concoord.holders(proxy)` instead.
         """
         try:
-            return parties(self._client.call(DESCRIBE))
+            return parties(self._client.call(DESCRIBE, True))
         except LookupError:
             # The object does not exist yet.
             return []
@@ -263,7 +267,8 @@ def check_arguments(proxy: type, arguments: dict[str, Any]) -> None:
 
 def parties(description: dict[str, Any]) -> list[Party]:
     """Extract the holders from the description of an object."""
-    return [Party(**holder) for holder in description["holders"]]
+    holders = description["holders"]
+    return [Party(**{**it, "since": it["since"] or math.nan}) for it in holders]
 
 
 def described(proxy: object, client: Client) -> str:

@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import itertools
+import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import state_tree
+from concoord._host import waits as _waits
 
 if TYPE_CHECKING:
     from concoord._host.waits import Timer, Waits
@@ -16,7 +18,13 @@ if TYPE_CHECKING:
 LISTED_MAX = 100
 """So many holders, waiters and timers are listed."""
 
+HELD_MAX = 50
+"""So many objects with holders are in one page."""
+
 NAME_CHARS_MAX = 256
+
+HOLDERS_HOOK = "__concoord_holders__"
+"""The method that tells which sessions hold its object, and since when. It only reads."""
 
 
 def state(
@@ -34,16 +42,17 @@ def state(
     return node
 
 
-def waits(own: Waits, clock_start_ms: int) -> dict[str, Any]:
-    """Return the fields that the worker adds to a description. The replica names the sessions."""
+def waits(own: Waits, clock_start_ms: int, declared: dict[int, float]) -> dict[str, Any]:
+    """Return the fields that the worker adds to a description. The replica names the sessions.
+
+    `declared` has the holders that the object itself reports.
+    """
     parked, timers, owned, *_ = own.__getstate__()
     owners = (it for _, lock in owned.values() for it in lock._concoord_owners())  # noqa: SLF001
+    holders = [*{**dict.fromkeys(itertools.islice(owners, LISTED_MAX)), **declared}.items()]
     return {
         "parked": len(parked),
-        "holders": [
-            {"session": session, "since": None}
-            for session in dict.fromkeys(itertools.islice(owners, LISTED_MAX))
-        ],
+        "holders": [{"session": it, "since": since} for it, since in holders[:LISTED_MAX]],
         "waiters": [
             {"session": session, "since": None, "method": call.command.command}
             for (session, _), call in itertools.islice(parked.items(), LISTED_MAX)
@@ -51,6 +60,24 @@ def waits(own: Waits, clock_start_ms: int) -> dict[str, Any]:
         "timers": [_described(timer, clock_start_ms) for timer in timers[:LISTED_MAX]],
         "timer_count": len(timers),
     }
+
+
+def declared_holders(instance: Any, name: str) -> dict[int, float]:
+    """Return the sessions that `HOLDERS_HOOK` names, the earliest first, each with its time."""
+    if not hasattr(type(instance), HOLDERS_HOOK):
+        return {}
+    try:
+        with _waits.separate(name):
+            _waits.current().key = None  # so it has neither timers nor `log_time`
+            found = {
+                int(it): float(since) for it, since in getattr(instance, HOLDERS_HOOK)().items()
+            }
+    except Exception as error:
+        # One class must not keep operators from listing the holders of the others.
+        hook = f"{type(instance).__name__}.{HOLDERS_HOOK}"
+        sys.stderr.write(f"WARNING: {hook} must return a dict of sessions and times: {error!r}\n")
+        return {}
+    return dict(sorted(found.items(), key=lambda item: item[1]))
 
 
 def timers_of(own: Waits) -> list[Timer]:

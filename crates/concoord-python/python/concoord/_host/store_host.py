@@ -323,7 +323,27 @@ class StoreHost(Host):
         loaded = self._objects.find(key)
         if loaded is None or loaded.instance is None:
             return None
-        return inspection.waits(loaded.waits, clock_start_ms)
+        declared = inspection.declared_holders(loaded.instance, key[1])
+        return inspection.waits(loaded.waits, clock_start_ms, declared)
+
+    def show_held(self, after: Key | None) -> list[dict[str, Any]]:
+        """Return the next objects that have holders. The end of a session concerns each of them."""
+        self._leave()
+        keys = set(self._with_sessions)
+        for class_name in self._classes:
+            stored = self._objects.stored_keys(class_name, SESSION)
+            owned = (key for key in stored if not SESSION_KEY.unpack_from(key)[2])
+            keys.update((class_name, key[SESSION_KEY.size :].decode()) for key in owned)
+        page: list[dict[str, Any]] = []
+        for key in sorted(it for it in keys if after is None or it > after):
+            if (shown := self.show_waits(key, 0)) and shown["holders"]:
+                parties = {role: shown[role] for role in ("holders", "waiters")}
+                page.append(
+                    {"class": key[0], "name": key[1], "waiting": shown["parked"], **parties}
+                )
+            if len(page) == inspection.HELD_MAX:
+                break
+        return page
 
     def count(self, class_name: str) -> int:
         """Return the number of objects of a class."""
