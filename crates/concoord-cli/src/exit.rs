@@ -35,7 +35,7 @@ pub(crate) enum Exit {
     Diverged = 13,
     /// The class has code that can't be replicated.
     Findings = 14,
-    /// The object does not exist.
+    /// The object or the job does not exist.
     Missing = 15,
     /// The command can't be run. Shells use this code and the next one, too.
     NotRun = 126,
@@ -61,7 +61,7 @@ Exit codes:
  12  lock, semaphore, elect: lost while the command ran
  13  status: replicas have diverged
  14  check: the class has problems
- 15  objects exists: there is no such object
+ 15  objects exists, jobs: there is no such object, queue or job
 126  lock, semaphore, elect: the command can't be run
 127  lock, semaphore, elect: there is no such command";
 

@@ -24,6 +24,7 @@ mod force_solo;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod holders;
+mod jobs;
 mod key;
 mod lock;
 mod locks;
@@ -48,6 +49,7 @@ mod status;
 mod supervise;
 mod time_text;
 mod upgrade;
+mod worker;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -111,6 +113,10 @@ enum Command {
     Objects(objects::Options),
     /// List holders and waiters of locks and other objects
     Locks(locks::Options),
+    /// Run the jobs of a queue, until SIGTERM or Ctrl-C
+    Worker(worker::Options),
+    /// Count, list, show, retry, cancel or delete jobs
+    Jobs(jobs::Options),
     Lock(lock::Lock),
     Semaphore(lock::Semaphore),
     Elect(lock::Elect),
@@ -221,6 +227,8 @@ fn run(
         Some(Command::Classes(options)) => classes::run(&options),
         Some(Command::Objects(options)) => objects::run(&options),
         Some(Command::Locks(options)) => locks::run(&options),
+        Some(Command::Worker(options)) => Err(worker::run(&options, python)),
+        Some(Command::Jobs(options)) => jobs::run(&options),
         Some(Command::Snapshot(command)) => snapshot::run(&command, python),
         Some(Command::Key(command)) => key::run(&command),
         Some(Command::Object(options)) => object::run(&options, python),

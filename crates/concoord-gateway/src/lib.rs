@@ -21,6 +21,7 @@ mod connections;
 mod console;
 mod event_stream;
 mod inventory;
+mod job_metrics;
 mod objects;
 mod openapi;
 mod overview;

@@ -146,6 +146,12 @@ impl Gateway {
                 overview::held(token_client, after.map_err(|it| ProblemKind::BadRequest.with(it))?)
                     .await?
             }
+            ("GET", ["metrics"]) => {
+                let [] = parameters(head, [])?;
+                let text = crate::job_metrics::read(token_client, self.config.timeout).await?;
+                let text = token_client.budget.charge_reply(text)?;
+                return Ok(reply::whole("text/plain; version=0.0.4", text));
+            }
             ("GET", ["status"]) => {
                 overview::status(token_client, self.faults(token_client).is_some()).await?
             }

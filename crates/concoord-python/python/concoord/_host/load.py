@@ -13,9 +13,12 @@ import stat
 import sys
 from importlib import machinery
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord import _traceback
+
+if TYPE_CHECKING:
+    from types import ModuleType
 
 
 class LoadError(Exception):
@@ -40,11 +43,24 @@ def load_class(name: str, *, is_local: bool = True) -> type:
     if not module_name or class_name in {"", "py"}:
         message = f"'{name}' is not the name of a class: write it as module.Class"
         raise LoadError(message)
+    module = load_module(module_name, name, is_local=is_local)
+    found = getattr(module, class_name, None)
+    if isinstance(found, type):
+        return found
+    classes = [each.__name__ for each in vars(module).values() if _is_of(module_name, each)]
+    message = f"module '{module_name}' has no class '{class_name}'"
+    if classes:
+        message += f"; it has {', '.join(classes)}"
+    raise LoadError(message)
+
+
+def load_module(module_name: str, name: str, *, is_local: bool = True) -> ModuleType:
+    """Import the module of what a user has named, as `load_class` does."""
     add_current_folder()
     if is_local:
         _check_not_hidden(module_name, Path.cwd())
     try:
-        module = importlib.import_module(module_name)
+        return importlib.import_module(module_name)
     except ModuleNotFoundError as error:
         missing = error.name or ""
         if module_name != missing and not module_name.startswith(f"{missing}."):
@@ -56,14 +72,6 @@ def load_class(name: str, *, is_local: bool = True) -> type:
         raise LoadError(message) from error
     except (Exception, SystemExit) as error:
         raise LoadError(_failed(module_name, error)) from error
-    found = getattr(module, class_name, None)
-    if isinstance(found, type):
-        return found
-    classes = [each.__name__ for each in vars(module).values() if _is_of(module_name, each)]
-    message = f"module '{module_name}' has no class '{class_name}'"
-    if classes:
-        message += f"; it has {', '.join(classes)}"
-    raise LoadError(message)
 
 
 class _SharedFolderFinder(machinery.FileFinder):

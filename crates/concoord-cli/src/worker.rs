@@ -1,0 +1,40 @@
+//! `concoord worker`: runs the jobs of a queue. Python does the work.
+
+use std::num::NonZeroU16;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use concoord_server::hosting::python_process;
+
+use super::exit::{EXIT_CODES, Failure};
+use super::python;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    /// The module, and its variable with the `Jobs` that has the tasks, such as billing:jobs
+    #[arg(value_name = "MODULE:JOBS")]
+    jobs: String,
+    /// The replicas [default: those that the module has given its `Jobs`]
+    #[arg(short, long, value_name = "BOOTSTRAP")]
+    boot: Option<String>,
+    /// How many jobs run at the same time
+    #[arg(short, long, value_name = "COUNT", default_value = "10")]
+    concurrency: NonZeroU16,
+    /// The Python in which the module can be imported
+    #[arg(long)]
+    python: Option<PathBuf>,
+}
+
+/// Replaces this process by Python, which so gets its signals. Returns only if that fails.
+pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Failure {
+    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    // Unlike hosted classes, tasks are ordinary programs, and keep the credentials of this process.
+    let mut command = Command::new(&python);
+    command.args(python_process::arguments("concoord._tools.job_worker"));
+    command.args([&options.jobs, &options.concurrency.to_string()]).args(&options.boot);
+    let error = command.exec();
+    let name = python.display();
+    Failure::failed(format!("{name} can't be run ({error}): name a Python with --python"))
+}

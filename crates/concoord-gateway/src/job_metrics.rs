@@ -1,0 +1,91 @@
+//! The metrics of jobs, in the text format of Prometheus. `docs/reference/metrics.md` lists them.
+//!
+//! The names of queues and tasks are data of users, so they need a token. That is why the gateway
+//! has these metrics, and the open endpoint of a replica does not.
+
+use std::fmt::Display;
+use std::time::{Duration, SystemTime};
+
+use concoord::{Arguments, CallOptions};
+use concoord_json::to_json;
+use concoord_protocol::search::Search;
+use serde_json::Value as Json;
+
+use crate::problem::Problem;
+use crate::tokens::TokenClient;
+
+const CLASS: &str = "concoord.object.jobs.Jobs";
+
+/// Maximum number of queues in a scrape, each of which takes a read.
+const QUEUES_MAX: usize = 1000;
+
+/// The name of a queue, and the result of its method `counts`.
+type Queue = (String, Json);
+
+/// Returns the metrics of the queues that the token may read.
+pub(crate) async fn read(token_client: &TokenClient, timeout: Duration) -> Result<String, Problem> {
+    let (client, mut queues) = (&token_client.client, Vec::new());
+    let search = Search { limit: QUEUES_MAX, ..Search::new(CLASS, "", None) };
+    let mut found = client.search(search, timeout);
+    while let Some(object) = found.next().await.transpose()? {
+        let options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
+        let counts = client.call_as(&options, "counts", &Arguments::default(), timeout).await?;
+        queues.push((object.name, to_json(&counts)));
+    }
+    Ok(text(&queues, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()))
+}
+
+fn text(queues: &[Queue], now: f64) -> String {
+    let mut to = String::new();
+
+    let name = header(&mut to, "gauge", "concoord_jobs", "Jobs of a queue in a state.");
+    for (queue, counts) in queues {
+        for (state, count) in entries(&counts["states"]) {
+            sample(&mut to, name, &[("queue", queue), ("state", state)], count);
+        }
+    }
+
+    let name = header(&mut to, "gauge", "concoord_task_jobs", "Jobs of a task in a state.");
+    for (queue, counts) in queues {
+        for (task, states) in entries(&counts["tasks"]) {
+            for (state, count) in entries(states) {
+                sample(&mut to, name, &[("queue", queue), ("task", task), ("state", state)], count);
+            }
+        }
+    }
+
+    let help = "Starts and ends of jobs, and failed attempts.";
+    let name = header(&mut to, "counter", "concoord_job_events_total", help);
+    for (queue, counts) in queues {
+        for (event, count) in entries(&counts["totals"]) {
+            sample(&mut to, name, &[("queue", queue), ("event", event)], count);
+        }
+    }
+
+    let help = "The longest time for which the next job of a task has been ready.";
+    let name = header(&mut to, "gauge", "concoord_job_ready_seconds", help);
+    for (queue, counts) in queues {
+        // The clocks of the leader and of this host may differ.
+        let seconds = counts["ready_since"].as_f64().map_or(0.0, |since| (now - since).max(0.0));
+        sample(&mut to, name, &[("queue", queue)], format!("{seconds:.3}"));
+    }
+    to
+}
+
+fn entries(dict: &Json) -> impl Iterator<Item = (&String, &Json)> {
+    dict.as_object().into_iter().flatten()
+}
+
+/// Begins a metric, and returns its name.
+fn header<'a>(to: &mut String, kind: &str, name: &'a str, help: &str) -> &'a str {
+    *to += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+    name
+}
+
+fn sample(to: &mut String, name: &str, labels: &[(&str, &str)], value: impl Display) {
+    let quoted = labels.iter().map(|(label, text)| {
+        let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        format!("{label}=\"{text}\"")
+    });
+    *to += &format!("{name}{{{}}} {value}\n", quoted.collect::<Vec<_>>().join(","));
+}

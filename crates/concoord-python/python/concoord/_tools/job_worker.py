@@ -1,0 +1,64 @@
+"""`concoord worker`: imports the tasks of a `Jobs`, and runs their jobs until a signal arrives."""
+
+from __future__ import annotations
+
+import logging
+import sys
+
+from concoord._host.load import LoadError, load_module
+from concoord._jobs.tasks import Registry
+from concoord._jobs.worker import run_until_signal
+from concoord.exception import ConcoordError, RefusedError
+
+FAILED, USAGE, NOT_FOUND, REFUSED = 1, 2, 4, 8
+"""Exit codes of the program."""
+
+
+class _Escaping(logging.Formatter):
+    """Escapes control characters, and indents further lines: errors may quote the data of users."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = super().format(record)
+        escaped = (it if it.isprintable() or it == "\n" else ascii(it)[1:-1] for it in text)
+        return "".join(escaped).replace("\n", "\n  ")
+
+
+def find_jobs(module_name: str, variable: str) -> Registry:
+    """Import a module, and return its `Jobs` with that name."""
+    module = load_module(module_name, f"{module_name}:{variable}")
+    jobs = getattr(module, variable, None)
+    if not isinstance(jobs, Registry):
+        others = [name for name, each in vars(module).items() if isinstance(each, Registry)]
+        message = f"module '{module_name}' has no Jobs named '{variable}'"
+        raise LoadError(message + (f"; it has {', '.join(others)}" if others else ""))
+    if not jobs.tasks:
+        message = f"{module_name}:{variable} has no tasks: let that module import those with tasks"
+        raise LoadError(message)
+    return jobs
+
+
+def main() -> int:
+    """Run the command with the arguments `MODULE:JOBS CONCURRENCY [BOOT]`. Return the exit code."""
+    _, target, concurrency, *boot = sys.argv
+    module_name, _, variable = target.partition(":")
+    if not variable.isidentifier() or module_name.endswith(".py") or not module_name.split(".")[0]:
+        return _fail(USAGE, f"write {target!r} as module:variable, such as billing:jobs")
+    try:
+        jobs = find_jobs(module_name, variable)
+        if boot:
+            jobs.connect_to(*boot)  # type: ignore[attr-defined]
+        # This does nothing if the module has set up logging itself.
+        handler = logging.StreamHandler()
+        handler.setFormatter(_Escaping("%(asctime)s %(levelname)s %(message)s"))
+        logging.basicConfig(level=logging.INFO, handlers=[handler])
+        run_until_signal(jobs, concurrency=int(concurrency))
+    except LoadError as error:
+        return _fail(NOT_FOUND, error)
+    except ConcoordError as error:
+        return _fail(REFUSED if isinstance(error, RefusedError) else FAILED, error)
+    return 0
+
+
+def _fail(code: int, reason: object) -> int:
+    sys.stderr.write(f"concoord: {reason}\n")
+    return code
