@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -9,6 +9,7 @@ help:
 	@echo 'make test-slow                  long tests under faults, a state of 1 GiB, a new class; the simulation finds planted bugs'
 	@echo 'make test-upgrade               mix this release and a next one under load'
 	@echo 'make test-from-2.0              move a cluster under load from release 2.0 to this checkout and back'
+	@echo 'make test-jobs                  10,000 jobs while workers and leaders fail, as root'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
@@ -16,6 +17,8 @@ help:
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
+	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
+	@echo 'make bench-sleeping-jobs        memory and speed with 100,000 and 1,000,000 sleeping jobs'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
 	@echo 'make compare-durable            the same, with all data on disk'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
@@ -38,7 +41,7 @@ test-upgrade:
 test-from-2.0:
 	@scripts/test-from-2.0
 
-test-long: test-slow test-upgrade test-from-2.0 test-portable sim torture
+test-long: test-slow test-upgrade test-from-2.0 test-portable test-jobs sim torture
 
 test-slow:
 	@scripts/packages
@@ -46,6 +49,12 @@ test-slow:
 	@.venv/bin/pytest -m long -s
 	@cargo test --workspace --test it -- --ignored beyond_one_gibibyte
 	@scripts/planted
+
+test-jobs:
+	@scripts/packages
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/jobs_under_faults.py $(OPTIONS)
 
 test-portable:
 	@scripts/test-portable
@@ -73,6 +82,17 @@ bench-transfers:
 	@scripts/venv build.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_transfers.py $(OPTIONS)
+
+bench-jobs:
+	@scripts/packages
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_jobs.py dbos $(OPTIONS)
+
+bench-sleeping-jobs:
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_jobs.py sleeping $(OPTIONS)
 
 bench:
 	@scripts/bench

@@ -129,7 +129,7 @@ class Cluster:
 
     def memory(self) -> int:
         """Return the bytes of the replica that takes most."""
-        return max((_memory_of(process.pid) for process in list(self.processes)), default=0)
+        return max((memory_of(process.pid) for process in list(self.processes)), default=0)
 
     def close(self) -> None:
         """Kill all replicas."""
@@ -147,7 +147,8 @@ def _end(process: subprocess.Popen[str]) -> None:
     process.communicate()
 
 
-def _memory_of(pid: int) -> int:
+def memory_of(pid: int) -> int:
+    """Return the proportional set size of a process and its descendants."""
     try:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
         tasks = Path(f"/proc/{pid}/task").glob("*/children")
@@ -155,7 +156,7 @@ def _memory_of(pid: int) -> int:
     except OSError:
         return 0
     own = sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
-    return own + sum(map(_memory_of, children))
+    return own + sum(map(memory_of, children))
 
 
 class Run:

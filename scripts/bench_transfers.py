@@ -98,6 +98,9 @@ SETTINGS = (
     "synchronous_commit=on",
     # Clients use a Unix socket, as those of the replicas do.
     "listen_addresses=",
+)
+
+TRANSFER_SETTINGS = (
     # A scan of a small table would conflict with all other serializable transactions.
     "enable_seqscan=off",
     # Otherwise each retry is logged.
@@ -207,16 +210,26 @@ def run(*command: object, stdin: str = "", **options: Any) -> tuple[str, float]:
     return done.stdout, (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime) * 1e6
 
 
+def postgresql_programs() -> Path:
+    """Return the folder with the programs of the newest PostgreSQL."""
+    found = Path("/usr/lib/postgresql").glob("*/bin/pgbench")
+    programs = max((it.parent for it in found), key=lambda it: float(it.parent.name), default=None)
+    if programs is None:
+        sys.exit("this needs Debian's package postgresql, in version 15 or later")
+    return programs
+
+
 @contextlib.contextmanager
-def running_postgresql(programs: Path, folder: str) -> Iterator[None]:
-    """Run PostgreSQL with its data and its socket in a folder."""
+def running_postgresql(programs: Path, folder: str, settings: tuple[str, ...]) -> Iterator[int]:
+    """Run a durable PostgreSQL with its data and its socket in a folder. Yield its process id."""
     options: dict[str, Any] = {"cwd": folder}
     # It refuses to run as root.
     if os.geteuid() == 0:
         options["user"] = "nobody"
         shutil.chown(folder, "nobody")
     run(programs / "initdb", "--auth=trust", "--username=bench", "data", **options)
-    command = [programs / "postgres", "-D", "data", "-k", folder, *(f"--{it}" for it in SETTINGS)]
+    command = [programs / "postgres", "-D", "data", "-k", folder]
+    command += [f"--{it}" for it in (*SETTINGS, *settings)]
     log = Path(folder, "log")
     with log.open("w") as file, subprocess.Popen(command, stderr=file, **options) as server:
         try:
@@ -225,7 +238,7 @@ def running_postgresql(programs: Path, folder: str) -> Iterator[None]:
                 if server.poll() is not None:
                     sys.exit(f"PostgreSQL did not start:\n{log.read_text()}")
                 time.sleep(0.1)
-            yield
+            yield server.pid
         finally:
             server.send_signal(signal.SIGINT)
 
@@ -233,10 +246,7 @@ def running_postgresql(programs: Path, folder: str) -> Iterator[None]:
 @contextlib.contextmanager
 def running_systems(options: argparse.Namespace, accounts: int) -> Iterator[list[System]]:
     """Run all systems with so many accounts, on the same disk."""
-    found = Path("/usr/lib/postgresql").glob("*/bin/pgbench")
-    programs = max((it.parent for it in found), key=lambda it: float(it.parent.name), default=None)
-    if programs is None:
-        sys.exit("this needs Debian's package postgresql, in version 15 or later")
+    programs = postgresql_programs()
     program, python = options.program.absolute(), options.python.absolute()
     with contextlib.ExitStack() as stack:
         ours, theirs = (
@@ -248,7 +258,7 @@ def running_systems(options: argparse.Namespace, accounts: int) -> Iterator[list
         Path(ours, "accounts.py").write_text(SOURCE)
         replicas = running_replicas(program, python, CLASS, ours, durable=True)
         address, _ = stack.enter_context(replicas)
-        stack.enter_context(running_postgresql(programs, theirs))
+        stack.enter_context(running_postgresql(programs, theirs, TRANSFER_SETTINGS))
         yield [
             ConCoord(program, address, accounts),
             PostgreSQL(programs, theirs, accounts, "serializable"),

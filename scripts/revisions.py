@@ -126,10 +126,12 @@ def run(*command: str) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
-def isolate_network() -> None:
+def isolate_network() -> bool:
     """As root, move to a new network namespace: another cluster may use the same ports."""
-    if shutil.which("ip") and ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0:
-        run("ip", "link", "set", "lo", "up")
+    if not shutil.which("ip") or ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
+        return False
+    run("ip", "link", "set", "lo", "up")
+    return True
 
 
 @contextlib.contextmanager

@@ -1,0 +1,306 @@
+"""Run jobs of five steps while their workers are killed, paused and cut off, and leaders killed.
+
+    python scripts/jobs_under_faults.py --jobs 10000 --program target/release/concoord
+
+It needs root, `ip` and `nft`, and runs in a network namespace of its own. The exit code is 1 unless
+all jobs end, no stored step runs again, no result is stored twice, and the jobs of a killed worker
+move on in time. `docs/performance.md` describes the checks.
+"""
+
+from __future__ import annotations
+
+import argparse
+import collections
+import contextlib
+import itertools
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from revisions import REPLICAS, ROOT, isolate_network
+
+from concoord.exception import ConcoordError
+from concoord.proxy.jobs import Jobs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+PORTS = range(14000, 14000 + REPLICAS)
+ADDRESS = ",".join(f"127.0.0.1:{port}" for port in PORTS)
+
+FIRST_GROUP = 61_000
+"""Each worker has its own group id, by which the packet filter cuts it off."""
+
+MARGIN_SECONDS = 2
+"""A killed worker's job must run again within the session timeout and this time."""
+
+STALL_SECONDS = 120
+"""The run fails if no job ends for this time."""
+
+
+class Processes(contextlib.ExitStack):
+    """Durable replicas and job workers, and their faults."""
+
+    def __init__(self, options: argparse.Namespace, folder: Path) -> None:
+        """Start nothing yet."""
+        super().__init__()
+        self._options, self._folder = options, folder
+        self.replicas: dict[int, subprocess.Popen[bytes]] = {}
+        self.workers: dict[int, subprocess.Popen[bytes]] = {}
+        self.deaths: dict[int, float] = {}
+        """When each worker was killed, by its process id."""
+        self.elections: dict[int, float] = {}
+        """When the leader of each term was first seen."""
+
+    def _launch(self, *words: object, **options: Any) -> subprocess.Popen[bytes]:
+        program, python = self._options.program.absolute(), self._options.python.absolute()
+        command = [str(word) for word in (program, *words, "--python", python)]
+        with (self._folder / f"{words[0]}.log").open("a") as log:
+            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self._folder, **options)
+        self.enter_context(process)
+        self.callback(process.kill)
+        return process
+
+    def start_replica(self, port: int) -> None:
+        """Start a replica, and wait until it serves."""
+        words = ["-o", "concoord.object.jobs.Jobs", "-a", "127.0.0.1", "-p", port]
+        words += ["--data-dir", port, "--session-timeout", self._options.session_timeout]
+        self.replicas[port] = self._launch(
+            "replica", *words, *(["-b", ADDRESS] * bool(self.replicas))
+        )
+        while not metrics(port).get("concoord_ready"):
+            if self.replicas[port].poll() is not None:
+                sys.exit(
+                    f"a replica has ended:\n{(self._folder / 'replica.log').read_text()[-4000:]}"
+                )
+            time.sleep(0.1)
+
+    def start_worker(self, number: int) -> None:
+        """Start a worker."""
+        words = "worker", "under_faults:jobs", "--concurrency", self._options.concurrency
+        self.workers[number] = self._launch(*words, group=FIRST_GROUP + number)
+
+    def leader(self) -> int | None:
+        """Return the port of the leader, and note its term."""
+        for port in PORTS:
+            if (found := metrics(port)).get("concoord_leader"):
+                self.elections.setdefault(found["concoord_term"], time.time())
+                return port
+        return None
+
+    @contextlib.contextmanager
+    def killed(self, number: int) -> Iterator[None]:
+        """Kill a worker, and replace it afterwards."""
+        self.workers[number].kill()
+        self.deaths[self.workers[number].pid] = time.time()
+        yield
+        self.start_worker(number)
+
+    @contextlib.contextmanager
+    def paused(self, number: int) -> Iterator[None]:
+        """Suspend a worker."""
+        self.workers[number].send_signal(signal.SIGSTOP)
+        yield
+        self.workers[number].send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def cut_off(self, number: int) -> Iterator[None]:
+        """Drop the packets of a worker, which continues to run."""
+        table = f"ip worker{number}"
+        nft(f"""add table {table}
+            add chain {table} cut {{ type filter hook output priority 0; }}
+            add rule {table} cut meta skgid {FIRST_GROUP + number} drop""")
+        yield
+        nft(f"delete table {table}")
+
+
+def nft(commands: str) -> None:
+    """Change the packet filter."""
+    subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)  # noqa: S607 - wherever it is
+
+
+def metrics(port: int) -> dict[str, int]:
+    """Return the integer metrics of a replica; none if it does not answer."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://127.0.0.1:{port}/metrics", timeout=1) as reply:
+            found = re.findall(r"^(\w+) (\d+)$", reply.read().decode(), re.MULTILINE)
+    except OSError:
+        return {}
+    return {name: int(value) for name, value in found}
+
+
+def patiently(call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Repeat a call after an outage. On a busy machine, the session of this script may end, too."""
+    for _ in range(5):
+        with contextlib.suppress(ConcoordError):
+            return call(*args, **kwargs)
+    return call(*args, **kwargs)
+
+
+def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespace) -> None:
+    """Start the jobs, and inject faults until all have ended."""
+    has_ended, faults = threading.Event(), collections.Counter[str]()
+
+    def disturb_workers(first: int, step: int) -> None:
+        draw = random.Random(f"{options.seed} {first}")  # noqa: S311 - no secret
+        kinds = [processes.killed, processes.paused, processes.cut_off]
+        for fault in itertools.islice(itertools.cycle(kinds), first, None):
+            if has_ended.wait(draw.uniform(0.5, 1.5)):
+                return
+            faults[fault.__name__] += 1
+            # Some of the pauses and partitions end before the session does.
+            with fault(draw.randrange(first, options.workers, step)):
+                time.sleep(draw.uniform(0.5, 2) * options.session_timeout)
+
+    def kill_leaders() -> None:
+        while not has_ended.wait(options.leader_seconds):
+            if port := processes.leader():
+                faults["leader killed"] += 1
+                processes.replicas[port].kill()
+                processes.replicas[port].wait()
+                processes.start_replica(port)
+
+    def watch_leaders() -> None:
+        while not has_ended.wait(0.1):
+            processes.leader()
+
+    @jobs.task
+    def steps(_: Any, seconds: float) -> None:
+        """Stand for the task of the workers."""
+
+    def start(number: int) -> None:
+        patiently(steps.start, options.step_seconds, id=str(number))
+
+    lanes = min(3, options.workers - 1)
+    with ThreadPoolExecutor(lanes + 2) as threads, ThreadPoolExecutor(16) as starters:
+        try:
+            running = [threads.submit(disturb_workers, lane, lanes) for lane in range(lanes)]
+            running += [threads.submit(kill_leaders), threads.submit(watch_leaders)]
+            list(starters.map(start, range(options.jobs)))
+            await_end(jobs, options.jobs, lambda: any(each.done() for each in running))
+        finally:
+            has_ended.set()
+    for each in running:
+        each.result()
+    print("faults:", ", ".join(f"{count} {kind}" for kind, count in sorted(faults.items())))
+    if len(faults) < 4:
+        sys.exit("the run was too short for each kind of fault: raise --jobs or --step-seconds")
+
+
+def await_end(jobs: Jobs, count: int, has_failed: Callable[[], bool]) -> None:
+    """Wait until all jobs are done."""
+    done, progress = 0, time.monotonic()
+    while (states := patiently(jobs.counts)["states"])["done"] < count and not has_failed():
+        if states["done"] > done:
+            done, progress = states["done"], time.monotonic()
+        if states["dead"] or time.monotonic() - progress > STALL_SECONDS:
+            sys.exit(f"not all jobs end: {states}")
+        time.sleep(0.5)
+
+
+def check_results(jobs: Jobs, shown: list[dict[str, Any]], notes: Path) -> Iterator[str]:
+    """Yield what is wrong with the stored steps and results."""
+    noted = collections.defaultdict(list)
+    for line in notes.read_text().splitlines():
+        kind, job_id, step, token = line.split()
+        noted[kind, job_id, int(step)].append(int(token))
+    totals = patiently(jobs.counts)["totals"]
+    if not totals["started"] == totals["done"] == len(shown):
+        yield f"the queue counts {totals}"
+    for job in shown:
+        last, *stored = patiently(jobs.handle(job["id"]).result)
+        if [it["token"] for it in job["attempts"] if it["outcome"] == "done"] != [last]:
+            yield f"job {job['id']} has the result of {last}: {job['attempts']}"
+        for step, token in enumerate(stored):
+            ran, got = (noted[kind, job["id"], step] for kind in ("ran", "got"))
+            if max(ran) != token or ran.count(token) != 1:
+                yield f"step {step} of job {job['id']} was stored by {token}, and ran with {ran}"
+            if set(got) != {token}:
+                yield f"step {step} of job {job['id']} has had the results {got}"
+    runs = sum(len(tokens) - 1 for (kind, *_), tokens in noted.items() if kind == "ran")
+    print(
+        f"{totals['lost']} attempts were lost, and {runs} steps ran again before they were stored"
+    )
+
+
+def check_takeovers(
+    processes: Processes, shown: list[dict[str, Any]], limit: float
+) -> Iterator[str]:
+    """Yield each job of a killed worker that has moved on too late."""
+    delays, waits = [], []
+    for job in shown:
+        for lost, following in itertools.pairwise(job["attempts"]):
+            _host, process, _ = lost["worker"].rsplit(":", 2)
+            death = processes.deaths.get(int(process))
+            # The worker may also have lost the job earlier, in a pause.
+            if death is not None and lost["outcome"] == "lost" and lost["ended"] > death:
+                elections = (it for it in processes.elections.values() if it < following["started"])
+                delays.append(following["started"] - max([death, *elections]))
+                waits.append(following["started"] - lost["ended"])
+                if delays[-1] > limit:
+                    yield f"job {job['id']} moved on after {delays[-1]:.1f} s: {lost}, {following}"
+    if not delays:
+        yield "no killed worker had a job"
+    longest = max(delays, default=0)
+    print(
+        f"{len(delays)} jobs of killed workers moved on within {longest:.2f} s (limit: {limit} s)"
+    )
+    print(f"Of that time, they waited up to {max(waits, default=0):.2f} s for a free worker.")
+
+
+def main() -> None:
+    """Run the jobs, and check what has happened."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    python = Path(sys.executable)
+    add = parser.add_argument
+    add("--program", type=Path, default=python.with_name("concoord"), help="what to test")
+    add("--python", type=Path, default=python, help="with the same build of concoord")
+    add("--folder", type=Path, default=Path("/var/tmp"), help="on the disk for all data")  # noqa: S108 - for temporary folders
+    add("--jobs", type=int, default=10_000)
+    add("--workers", type=int, default=12)
+    add("--concurrency", type=int, default=4, help="of each worker")
+    add("--step-seconds", type=float, default=0.1, help="how long each step takes")
+    add("--session-timeout", type=float, default=3)
+    add("--leader-seconds", type=float, default=10, help="between two kills of the leader")
+    add("--seed", type=int, default=1)
+    options = parser.parse_args()
+    # As after Ctrl-C, end the processes and delete their data.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if not isolate_network():
+        sys.exit("this needs root and the command ip, for a network namespace")
+    # The packet filter would not affect Unix sockets.
+    os.environ.update(CONCOORD_FORCE_TLS="1", BENCH_ADDRESS=ADDRESS)
+    os.environ["PYTHONPATH"] = str(ROOT / "scripts/job_programs")
+    with (
+        tempfile.TemporaryDirectory(prefix="concoord-", dir=options.folder.resolve()) as folder,
+        Processes(options, Path(folder)) as processes,
+        contextlib.closing(Jobs(ADDRESS, name="faults")) as jobs,
+    ):
+        for port in PORTS:
+            processes.start_replica(port)
+        for number in range(options.workers):
+            processes.start_worker(number)
+        start = time.monotonic()
+        run_with_faults(processes, jobs, options)
+        print(f"{options.jobs:,} jobs have ended after {time.monotonic() - start:.0f} s")
+        shown = [patiently(jobs.show, str(number)) for number in range(options.jobs)]
+        problems = list(check_results(jobs, shown, Path(folder, "notes")))
+        problems += check_takeovers(processes, shown, options.session_timeout + MARGIN_SECONDS)
+    if problems:
+        sys.exit("\n".join([*problems[:20], f"{len(problems)} checks have failed."]))
+    print("No stored step ran again, and no result was stored twice.")
+
+
+if __name__ == "__main__":
+    main()
