@@ -281,7 +281,8 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
         "objects": 2,
         "former_names": ["chat.Room"],
     }
-    assert set(listed["code"]) == {"Python", "chat.py", "shop.py", "concoord/object/schedule.py"}
+    ready_made = {"concoord/object/schedule.py", "concoord/object/_timetable.py"}
+    assert set(listed["code"]) == {"Python", "chat.py", "shop.py", *ready_made}
     assert site.json("status")["classes"] == ["chat.Channel", "shop.Cart", SCHEDULE]
     assert site.run("status")[0].startswith(f"chat.Channel, shop.Cart, {SCHEDULE}  cluster")
     row = site.run("classes")[0].splitlines()[1].split()

@@ -8,9 +8,11 @@ import itertools
 import random
 from zoneinfo import ZoneInfo
 
+import cronsim
 import pytest
 
-from concoord.proxy.schedule import Schedule, _Rule
+from concoord._client.schedule_rules import StoredRule
+from concoord.proxy.schedule import Schedule
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
 
@@ -33,8 +35,8 @@ EXPRESSIONS = [
 ]
 
 
-def rule_of(cron: str, zone: str = "UTC") -> _Rule:
-    return _Rule.from_arguments(None, cron, zone, catch_up=True)
+def rule_of(cron: str, zone: str = "UTC") -> StoredRule:
+    return StoredRule.from_arguments(None, cron, zone, catch_up=True)
 
 
 def following(cron: str, zone: str, after: str, count: int) -> list[str]:
@@ -157,3 +159,21 @@ def test_nickname_is_stored_as_the_five_fields_that_it_means(nickname, due):
 def test_other_syntax_is_refused_with_advice_before_connecting(cron, message):
     with pytest.raises(ValueError, match=message):
         Schedule("127.0.0.1:1", cron=cron, timezone="Europe/Berlin")
+
+
+@pytest.mark.parametrize(
+    "cron",
+    [
+        *("0 0 L * *", "0 9 LW * *", "5 4 * * 5L", "5 4 * * MON#2", "0 0 29 2 *", "0 0 31 * *"),
+        *("0 0 13 * FRI", "0 0 */2 * 1", "0 0 1-7 * */7", "7 7 * JAN,JUL SAT,SUN", "0 0 30 2,3 *"),
+        *("10-40/15 5/7 * * *", "59 59 23 31 12 *", "*/7 * 3 1 * *"),
+    ],
+)
+def test_timetable_has_the_times_that_cronsim_lists(cron):
+    start, rule = datetime.datetime(2027, 5, 12, tzinfo=datetime.timezone.utc), rule_of(cron)
+    expected = itertools.islice(cronsim.CronSim(cron, start), 150)
+    times = [round(each.timestamp() * 1000) for each in (start, *expected)]
+    assert [rule.after(each) for each in times[:-1]] == times[1:]
+    for later in 2, 3, 11:
+        assert rule.latest(times[1], times[later]) == times[later]
+        assert rule.latest(times[1], times[later] - 1) == times[later - 1]

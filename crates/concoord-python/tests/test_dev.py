@@ -68,7 +68,7 @@ def test_tutorial_works_as_written(tmp_path: Path) -> None:
 def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         for page in "schedule", "rate-limiter":
-            (code,) = blocks(f"docs/reference/objects/{page}.md", "python")
+            code = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
             code = code.replace("127.0.0.1:14000", dev.bootstrap)
             subprocess.run([sys.executable, "-c", code], check=True)
 

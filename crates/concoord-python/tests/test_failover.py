@@ -309,7 +309,7 @@ def test_replicated_object_returns_the_same_as_a_local_one_while_leaders_die(
 def test_each_built_in_object_with_a_module_file_is_tested() -> None:
     modules = {module.name for module in pkgutil.iter_modules(concoord.object.__path__)}
     examples = {file.stem for file in (Path(__file__).parents[3] / "examples").glob("*.py")}
-    ready_made = {"jobpage", "jobs", "ratelimiter", "schedule", "storedjob"}
+    ready_made = {"jobpage", "jobs", "ratelimiter", "schedule", "storedjob", "_timetable"}
     assert modules - examples - ready_made <= {name.lower() for name in OBJECTS}
 
 

@@ -179,7 +179,7 @@ def test_closing_a_borrowed_schedule_gives_up_its_run_except_in_a_child(shared):
     schedule, other = Schedule(**shared, every=0.01), Schedule(**shared)
     schedule.take().complete()
     run = schedule.take()
-    assert len(schedule._open_requests) == 1
+    assert len(schedule._calls.open_requests) == 1
     if (child := os.fork()) == 0:
         try:
             schedule.close()

@@ -20,12 +20,13 @@ from frames import WorkerProcess
 from servers import reserved_port
 
 import concoord
+from concoord._client.schedule_rules import StoredRule
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
 from concoord.object import schedule as hosted
 from concoord.proxy.counter import Counter
 from concoord.proxy.lock import Lock
 from concoord.proxy.map import Map
-from concoord.proxy.schedule import Schedule, _Rule
+from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ def test_run_of_a_killed_waiter_goes_to_another_as_the_second_attempt():
                 killed.kill()
         cluster.advance(days=1)
         with schedule.take(timeout=20) as run:
-            assert (run.due, run.attempt) == (due, 2)
+            assert (run.due, run.attempt, run.failures) == (due, 2, 0)
 
 
 def test_worker_starts_while_the_first_replica_of_its_list_is_down(cluster):
@@ -258,7 +259,7 @@ def test_run_forever_retries_a_failed_job_and_ends_with_the_proxy(cluster, conne
         assert run.due != due
 
     cluster.advance(days=2)
-    # A client that dies with the run does not count as a failure of the job.
+    # A client that dies with the run counts as a failure of the job.
     with connect() as dying:
         dying.take()
     worker = threading.Thread(target=schedule.run_forever, args=[job], kwargs={"retry_delay": 0})
@@ -266,7 +267,7 @@ def test_run_forever_retries_a_failed_job_and_ends_with_the_proxy(cluster, conne
     until(lambda: schedule.next_due() == due + 2 * DAY)
     schedule.close()
     worker.join()
-    assert seen == [(due, 2), (due, 3), (due, 4), (due + DAY, 1)]
+    assert seen == [(due, 2), (due, 3), (due + DAY, 1)]
     assert caplog.text.count("will not be tried again") == 1
 
 
@@ -311,10 +312,14 @@ def test_invalid_calls_change_nothing(cluster, connect):
         ({"cron": "61 * * * *"}, "Bad minute"),
         ({"cron": "* * * * *", "timezone": "Berlin"}, "unknown time zone"),
         ({"catch_up": False}, "give every or cron"),
+        ({"every": 1, "catch_up": "last"}, "catch_up must be True, False or 'latest'"),
+        ({"every": "60"}, "every must be a number of seconds or a timedelta"),
+        ({"every": 1, "timezone": ZoneInfo("UTC")}, "timezone must be a name"),
+        ({"every": 1, "timezone": None}, "timezone must be a name"),
     ],
 )
 def test_invalid_rule_is_refused_before_connecting(rule, message):
-    with pytest.raises(ValueError, match=message):
+    with pytest.raises((ValueError, TypeError), match=message):
         Schedule("127.0.0.1:1", **rule)
 
 
@@ -328,13 +333,13 @@ def test_invalid_rule_is_refused_before_connecting(rule, message):
     ],
 )
 def test_nightly_job_runs_once_when_summer_time_begins_or_ends(after, due):
-    rule = _Rule(None, "30 2 * * *", "Europe/Berlin", catch_up=True)
+    rule = StoredRule(None, "30 2 * * *", "Europe/Berlin", catch_up=True)
     due_ms = rule.after(round(datetime.datetime.fromisoformat(after).timestamp() * 1000))
     assert rule.to_datetime(due_ms).isoformat(timespec="minutes") == due
 
 
 def test_hourly_job_runs_in_both_repeated_hours():
-    rule = _Rule(None, "30 * * * *", "Europe/Berlin", catch_up=True)
+    rule = StoredRule(None, "30 * * * *", "Europe/Berlin", catch_up=True)
     first_ms = round(datetime.datetime.fromisoformat("2027-10-31T02:30+02:00").timestamp() * 1000)
     assert rule.after(first_ms) == first_ms + 3_600_000
 

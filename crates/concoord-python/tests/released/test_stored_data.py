@@ -233,6 +233,58 @@ def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(sto
     assert describe(RateLimiter) == {"0 waiting"}
 
 
+def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrade(stored, caplog):
+    stored.use_stored_python()
+    stored.restore()
+    stored.until(lambda: stored.status()["version"] > 1)
+    session = stored.session()
+    schedules = [Schedule(session=session, name=name) for name in NAMES]
+
+    # The proxies of this build work with the stored class, or name the upgrade.
+    nightly = Schedule(session=session, name="nightly", every=DAY, catch_up="latest")
+    due = nightly.next_due()
+    for newer in nightly.pause, nightly.resume, lambda: nightly.take(0, time_limit=1):
+        with pytest.raises(NoSuchMethodError, match=r"concoord upgrade \S*Schedule"):
+            newer()
+    changed = Schedule(session=session, name="changed", every=0.001, catch_up="latest")
+    first = changed.next_due()
+    stored.advance(60)
+    run = changed.take()
+    assert (run.due - first).total_seconds() >= 59
+    changed.set_rule(cron="0 3 1 1 *")
+    dropping = Schedule(session=session, name="dropping", every=0.001)
+    stored.advance(1)
+    dropping.set_rule(every=DAY)
+    assert "drops the run of" in caplog.text
+
+    def positions() -> tuple[object, ...]:
+        waits = []
+        for name in NAMES:
+            with pytest.raises(RateLimitedError) as limited:
+                RateLimiter(session=session, name=name, rate=1, per=DAY).acquire("key", timeout=0)
+            waits.append(limited.value.retry_after)
+        return [*Schedule.rules(session)], [it.text() for it in schedules], waits
+
+    rules, texts, waits = positions()
+    shutil.copy(HERE / "depot.py", stored.folder)
+    stored.run("upgrade", "Schedule", "RateLimiter", "-b", stored.boot)
+    assert positions() == (rules, texts, pytest.approx(waits, abs=PATIENCE_SECONDS))
+    for name, schedule in zip(NAMES, schedules, strict=True):
+        due_ms = int(RECORDED["values"][f"Schedule {name}: status.due_ms"])
+        assert (schedule.rule().every.seconds, schedule.next_due().timestamp()) == (
+            1,
+            due_ms / 1000,
+        )
+        assert len(schedule.holders()) == 1
+
+    # A rule that has waited for the end of a run still follows it.
+    run.complete()
+    assert f"{changed.next_due():%m-%d %H:%M}" == "01-01 03:00"
+    nightly.pause()
+    nightly.resume()
+    assert nightly.next_due() == due
+
+
 def test_backup_gains_a_class(stored):
     shutil.copy(HERE / "depot.py", stored.folder)
     (stored.folder / "bell.py").write_text("class Bell:\n    def ring(self):\n        return 1\n")

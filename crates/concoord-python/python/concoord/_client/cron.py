@@ -1,20 +1,22 @@
-"""The due times of cron expressions.
+"""Compiles a cron expression and a time zone to a timetable, which `object/_timetable.py` reads.
 
-`cronsim` parses an expression, and lists the local times that match it. It never sees the time
-zone, because it misplaces some times when the clocks change. This module converts the local times
-to timestamps, by the rules of Debian's cron:
-
-- A job at *fixed* times runs once for each local time. If the clocks repeat that time, the job runs
-  at the first one. If they skip it, the job runs at the moment at which they change.
-- A job whose minute or hour begins with `*` runs whenever the clocks show a time that matches.
+`cronsim` parses the expression, and lists the values that match each field. It never sees the time
+zone, because it misplaces some times when the clocks change.
 """
 
 from __future__ import annotations
 
 import bisect
 import datetime
+import functools
 import itertools
 import re
+from typing import TYPE_CHECKING
+
+from concoord.object._timetable import DAY, SEARCH_YEARS, Timetable, after, month_kind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 NICKNAMES = {
     "@hourly": "0 * * * *",
@@ -26,8 +28,11 @@ NICKNAMES = {
     "@annually": "0 0 1 1 *",
 }
 
-SEARCH_YEARS = 50
-"""An expression is never due if it has no due time in so many years."""
+_SAMPLE_YEARS = range(2001, 2029)
+"""These years have each kind of month."""
+
+_SCAN_SECONDS = 2 * DAY
+"""No zone changes its clocks twice within this time."""
 
 
 def expand(expression: str) -> str:
@@ -46,8 +51,9 @@ def expand(expression: str) -> str:
     raise _invalid(expression, reason)
 
 
-def next_due(expression: str, after: datetime.datetime) -> int:
-    """Return the first due time after a time, in its zone. The result is seconds since 1970."""
+@functools.lru_cache(maxsize=4096)
+def timetable(expression: str, zone: datetime.tzinfo, year: int) -> Timetable:
+    """Return the timetable of an expression, from the beginning of a year of UTC on."""
     try:
         import cronsim
     except ImportError as error:
@@ -56,39 +62,76 @@ def next_due(expression: str, after: datetime.datetime) -> int:
     fields = expand(expression).split()
     if len(fields) not in (5, 6):
         raise _invalid(expression, "it needs five fields, or six with the seconds first")
-    is_fixed = not any(field.startswith("*") for field in fields[-5:-3])
-
-    def first_from(start: datetime.datetime) -> int:
-        matches = cronsim.CronSim(" ".join(fields), start.replace(tzinfo=None))
-        for local in itertools.takewhile(lambda it: it.year <= after.year + SEARCH_YEARS, matches):
-            for due in _timestamps(local.replace(tzinfo=after.tzinfo), is_fixed=is_fixed):
-                if due > after.timestamp():
-                    return due
-        raise _invalid(expression, "it is never due")
-
-    # If the clocks are about to go back, earlier local times come again.
-    repeated = datetime.timedelta(seconds=after.replace(fold=1).timestamp() - after.timestamp())
+    second, minute, hour, day, month, weekday = ["0", *fields][-6:]
     try:
-        return min(map(first_from, [after, after - repeated] if repeated else [after]))
-    except cronsim.CronSimError as error:
+        cronsim.CronSim(" ".join(fields), _first_day(year))
+        table = {
+            "seconds": _bits(f"{second} 0 1 1 *", "minute"),
+            "minutes": _bits(f"{minute} 0 1 1 *", "minute"),
+            "hours": _bits(f"0 {hour} 1 1 *", "hour"),
+            "months": _bits(f"0 0 1 {month} *", "month"),
+            "days": _days(f"0 0 {day} * {weekday}"),
+            "offsets": _offsets(zone, year),
+            "is_fixed": not minute.startswith("*") and not hour.startswith("*"),
+        }
+        after(table, _timestamp(year) * 1000)
+    except (cronsim.CronSimError, ValueError) as error:
         raise _invalid(expression, str(error)) from None
+    return table
 
 
-def _timestamps(local: datetime.datetime, *, is_fixed: bool) -> list[int]:
-    """Return when a job runs for a local time, in order."""
-    # The local time by the offset from UTC before a change of the clocks, and by the one after it.
-    old, new = (round(local.replace(fold=fold).timestamp()) for fold in (0, 1))
-    if old <= new:
-        return [old] if is_fixed else [old, new]
-    if not is_fixed:
-        return []
+@functools.lru_cache(maxsize=1024)
+def _bits(expression: str, unit: str) -> int:
+    """Return the values of one unit in the times of a year that match."""
+    matches = _matches(expression, _first_day(2001), _first_day(2002))
+    return sum(1 << getattr(match, unit) for match in matches)
 
-    # The clocks skip this time. They change between `new` and `old`.
-    def has_changed(timestamp: int) -> bool:
-        shown = datetime.datetime.fromtimestamp(timestamp, local.tzinfo)
-        return shown.utcoffset() != local.replace(fold=0).utcoffset()
 
-    return [new + bisect.bisect_left(range(new, old), True, key=has_changed)]
+@functools.lru_cache(maxsize=1024)
+def _days(expression: str) -> tuple[int, ...]:
+    """Return the days that match, for each kind of month."""
+    months = {month_kind(*it): it for it in itertools.product(_SAMPLE_YEARS, range(1, 13))}
+
+    def days(year: int, month: int) -> int:
+        end = _first_day(year + month // 12, month % 12 + 1)
+        return sum(1 << match.day for match in _matches(expression, _first_day(year, month), end))
+
+    return tuple(days(*months[kind]) for kind in sorted(months))
+
+
+def _matches(
+    expression: str, start: datetime.datetime, end: datetime.datetime
+) -> Iterator[datetime.datetime]:
+    import cronsim
+
+    matches = cronsim.CronSim(expression, start - datetime.timedelta(seconds=1))
+    return itertools.takewhile(lambda match: match < end, matches)
+
+
+@functools.lru_cache(maxsize=1024)
+def _offsets(zone: datetime.tzinfo, year: int) -> tuple[tuple[int, int], ...]:
+    """Return the changes of a zone's offset, as far as a search from the end of a year goes."""
+
+    def offset(timestamp: int) -> int:
+        shown = datetime.datetime.fromtimestamp(timestamp, zone).utcoffset()
+        return round(shown.total_seconds()) if shown else 0
+
+    start = _timestamp(year) - _SCAN_SECONDS
+    changes = [(start, offset(start))]
+    for end in range(start, _timestamp(year + SEARCH_YEARS + 2), _SCAN_SECONDS):
+        if (new := offset(end)) != changes[-1][1]:
+            times = range(end - _SCAN_SECONDS, end + 1)
+            at = bisect.bisect_left(times, True, key=lambda it: offset(it) != changes[-1][1])
+            changes.append((times[at], new))
+    return tuple(changes)
+
+
+def _first_day(year: int, month: int = 1) -> datetime.datetime:
+    return datetime.datetime(year, month, 1)
+
+
+def _timestamp(year: int) -> int:
+    return round(_first_day(year).replace(tzinfo=datetime.timezone.utc).timestamp())
 
 
 def _invalid(expression: str, reason: str) -> ValueError:

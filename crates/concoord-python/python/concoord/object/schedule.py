@@ -1,18 +1,24 @@
-"""A schedule, which gives each due time of a job to one client.
+"""A schedule, which gives each due time of a job to one client, or starts a job of `Jobs` for it.
 
 This is an ordinary hosted class: `concoord replica -o concoord.object.schedule.Schedule`. Programs
 use it through `concoord.proxy.schedule.Schedule`.
 
-The object never computes a due time. Clients do, and pass it as an argument, so it is in the log.
-Replicas therefore agree even if their time zone data differs. The object stores the rule only to
-pass it to the clients.
+The object uses no time zone data, which differs between hosts. Clients compute the due times, and
+pass them as arguments. The object stores the rule only to pass it to the clients.
 
 The object has one due time, and at most one client holds it:
 
 1. `define` sets the rule and the first due time.
 2. `take` waits until that time, and returns it with a new fencing token.
-3. `complete` replaces it by the next due time.
-4. If the holder calls `release` or its session ends, the next waiter gets the same due time.
+3. `begin` confirms that the client has got it. From now on, its loss counts as a failure.
+4. `complete` replaces it by the next due time.
+5. If the holder calls `release` or its session ends, the next waiter gets the same due time.
+
+A rule with a task needs no client. A timer starts the job and sets the next due time in one step,
+from the timetable that came with the rule.
+
+A rule holds until it is replaced or paused. Its due times that have come by then stay in the
+backlog, and run before later ones.
 
 Due times are wall clock times, in milliseconds since 1970. `timeout` and `delay` are seconds.
 
@@ -22,23 +28,35 @@ keeps the attributes, fields and timer methods of that release.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import math
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import concoord
-from concoord.exception import BlockingReturn
+from concoord.exception import BlockingReturn, ObjectRemovedError
+from concoord.object import _timetable
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from concoord._waits import Command
+
+    _F = TypeVar("_F", bound=Callable[..., Any])
 
 CHECK_INTERVAL_MS = 10_000
 """How often the object checks the wall clock time while clients wait.
 
 Timers use log time, which stands still without a leader. One long timer would fire late.
 """
+
+TASK_CHECK_INTERVAL_MS = 300_000
+"""The same for a rule with a task. There may be very many of these."""
+
+BACKLOG_MAX = 100
+"""So many earlier rules keep their missed due times."""
 
 DELAY_MIN_MS = 10
 """The shortest timer. It limits the checks while the wall clock time stands still."""
@@ -58,24 +76,52 @@ class Request:
     """The timer of its timeout."""
 
 
+@dataclasses.dataclass
+class Span:
+    """The due times of an earlier rule that have come, and are not completed."""
+
+    rule: dict[str, Any]
+    timetable: _timetable.Timetable | None
+    first_ms: int
+    until_ms: int
+
+
+def _atomic(method: _F) -> _F:
+    """Mark a method as atomic. Release 2.0 lacks that, and has no jobs either."""
+    return concoord.atomic(method) if hasattr(concoord, "atomic") else method
+
+
 class Schedule:
     """The due times of one job, and the clients that wait for them."""
 
     def __init__(self) -> None:
         """Start without a rule."""
         self.rule: dict[str, Any] | None = None
+        self.task: dict[str, Any] | None = None
+        """The job to start for each due time: its `queue`, and arguments of `Jobs.start`."""
+        self.timetable: _timetable.Timetable | None = None
+        """The due times of a rule with a task."""
+        self.error: str | None = None
+        """Why the last job could not be started."""
+        self.is_paused = False
+        self.backlog: list[Span] = []
+        """The oldest first. If there is one, `due_ms` belongs to it."""
         self.due_ms = 0
         self.attempts = 0
         """How often `due_ms` was assigned."""
         self.failures = 0
-        """How many of these attempts ended with `release`."""
+        """How many of these attempts were released, or were lost after `begin`."""
         self.retry_at_ms = 0
         """The earliest time of the next attempt."""
         self.last_assigned_ms = 0
         """The latest due time that was assigned."""
         self.new_rule_due_ms: int | None = None
-        """The first due time of a rule that was defined during the current run."""
+        """The first due time of the rule, while there is a backlog."""
         self.holder: Request | None = None
+        self.has_begun = False
+        """Whether the holder has called `begin`."""
+        self.limit_timer: int | None = None
+        """The timer of the holder's time limit."""
         self.token = 0
         self.waiters: dict[Command, Request] = {}
         """The parked calls of `take`, in order."""
@@ -92,40 +138,84 @@ class Schedule:
         """
         return _now_ms()
 
-    def define(self, rule: dict[str, Any], first_due_ms: int) -> bool:
-        """Set the rule. Return whether the schedule has it now.
+    def define(
+        self,
+        rule: dict[str, Any],
+        first_due_ms: int,
+        task: dict[str, Any] | None = None,
+        timetable: _timetable.Timetable | None = None,
+        *,
+        replace: bool = True,
+    ) -> bool:
+        """Set the rule, unless there is one and `replace` is False.
 
-        A different rule is refused unless `first_due_ms` is later than all assigned due times.
+        Return False if the client must try again, since `first_due_ms` is no longer the next one.
         """
         if not isinstance(rule, dict):
             message = f"a rule is a dict, not {type(rule).__name__}"
             raise TypeError(message)
         _check_time(first_due_ms, after_ms=0)
-        if rule == self.rule:
+        if task is not None:
+            _check_version()
+            _check_time(_timetable.after(timetable or {}, first_due_ms), after_ms=first_due_ms)
+        if self.rule is not None and not replace:
             return True
-        if first_due_ms <= self.last_assigned_ms:
+        # Another timetable for the same rule comes from newer time zone data.
+        if (rule, task, timetable) == (self.rule, self.task, self.timetable):
+            return True
+        if self._is_past(first_due_ms):
             return False
-        self.rule = rule
-        if self.attempts:
-            self.new_rule_due_ms = first_due_ms
-        else:
-            self.due_ms = first_due_ms
+        self._end_rule(min(_now_ms(), first_due_ms - 1))
+        self.rule, self.task, self.timetable = rule, task, timetable
+        if self.error is not None:
+            self.error, self.retry_at_ms = None, 0
+        self._begin_rule(first_due_ms)
+        return True
+
+    def pause(self) -> bool:
+        """Start nothing until `resume`. Return False if there is no rule."""
+        if self.rule is not None:
+            self._end_rule(_now_ms())
+            self.is_paused = True
         self._dispatch()
+        return self.is_paused
+
+    def resume(self, rule: dict[str, Any], first_due_ms: int) -> bool:
+        """Continue with a due time of that rule. Return False if the client must try again."""
+        _check_time(first_due_ms, after_ms=0)
+        if self.rule is None or (
+            self.is_paused and (rule != self.rule or self._is_past(first_due_ms))
+        ):
+            self._dispatch()
+            return False
+        if self.is_paused:
+            self.is_paused = False
+            self._begin_rule(first_due_ms)
         return True
 
     def take(
-        self, request_id: int, timeout: float | None, _concoord_command: Command
+        self,
+        request_id: int,
+        timeout: float | None,
+        _concoord_command: Command,
+        *,
+        needs_rule: bool = False,
     ) -> dict[str, Any] | None:
         """Wait for the due time, and return the run. Return None after `timeout` seconds."""
         if timeout is not None:
             check_seconds("timeout", timeout)
         if self.early_cancellations.pop(request_id, None) is not None:
-            self._watch_sessions()
+            self._dispatch()
             return None
+        if needs_rule and self.rule is None:
+            self._dispatch()
+            message = "the schedule was removed"
+            raise ObjectRemovedError(message)
         request = Request(_concoord_command.client.session, request_id)
-        if not self.waiters and self._remaining_ms() == 0:
+        if not self.waiters and self.task is None and self._remaining_ms() == 0:
             return self._assign(request)
         if timeout == 0:
+            self._remove_if_unused()
             return None
         if timeout is not None:
             request.timer = concoord.call_later(timeout, "_expire", _concoord_command)
@@ -133,24 +223,37 @@ class Schedule:
         self._dispatch()
         raise BlockingReturn
 
-    def complete(self, token: int, next_due_ms: int) -> bool:
-        """End the run, and set the next due time. Return False if the token is no longer valid."""
+    def begin(self, token: int, time_limit: float | None = None) -> bool | None:
+        """Confirm a run, and limit its time. Check the token as `complete` does."""
+        if time_limit is not None:
+            check_seconds("time_limit", time_limit)
         if not self._is_valid(token):
-            return False
+            return self._refusal()
+        if not self.has_begun and time_limit is not None:
+            self.limit_timer = concoord.call_later(time_limit, "_exceed_limit")
+        self.has_begun = True
+        return True
+
+    def complete(self, token: int, next_due_ms: int) -> bool | None:
+        """End the run, and set the next due time.
+
+        Return False if the token is no longer valid, and None if the schedule was removed.
+        """
+        if not self._is_valid(token):
+            return self._refusal()
         _check_time(next_due_ms, after_ms=self.due_ms)
-        self.due_ms = self.new_rule_due_ms or next_due_ms
-        self.holder, self.new_rule_due_ms = None, None
-        self.attempts = self.failures = 0
+        self._end_attempt(has_failed=False)
+        self._advance(next_due_ms)
         self._dispatch()
         return True
 
-    def release(self, token: int, delay: float = 0) -> bool:
+    def release(self, token: int, delay: float = 0) -> bool | None:
         """Count a failure, and repeat the due time after `delay`. Check the token as above."""
         check_seconds("delay", delay)
         if not self._is_valid(token):
-            return False
-        self.holder, self.retry_at_ms = None, _now_ms() + math.ceil(delay * 1000)
-        self.failures += 1
+            return self._refusal()
+        self._end_attempt(has_failed=True)
+        self.retry_at_ms = _now_ms() + math.ceil(delay * 1000)
         self._dispatch()
         return True
 
@@ -160,7 +263,7 @@ class Schedule:
         if waiter is not None:
             self._expire(waiter)
         elif self.holder and self.holder.id == request_id:
-            self.holder = None
+            self._end_attempt(has_failed=False)
             self._dispatch()
         else:
             # The call of `take` may arrive after this cancellation.
@@ -175,6 +278,9 @@ class Schedule:
             "due_ms": self.due_ms or None,
             "attempts": self.attempts,
             "waiters": len(self.waiters),
+            "paused": self.is_paused,
+            "task": self.task,
+            "error": self.error,
         }
 
     @concoord.readonly
@@ -184,11 +290,20 @@ class Schedule:
             return "no rule"
         due = datetime.datetime.fromtimestamp(self.due_ms / 1000, datetime.timezone.utc)
         state = f"attempt {self.attempts} is running" if self.holder else "not running"
-        return f"due {due:%Y-%m-%d %H:%M:%S} UTC, {state}, {len(self.waiters)} waiting"
+        if self.task is not None:
+            state = f"can't start its job ({self.error})" if self.error else "starts a job"
+        when = "paused" if self.is_paused else f"due {due:%Y-%m-%d %H:%M:%S} UTC"
+        return f"{when}, {state}, {len(self.waiters)} waiting"
+
+    def __concoord_holders__(self) -> dict[int, float]:
+        """Return the session that has the run, and since when: a token begins with that time."""
+        return {self.holder.session: self.token // 1000 / 1000} if self.holder else {}
 
     def __concoord_migrate__(self) -> None:
-        """Watch the sessions that release 2.0 has stored."""
-        self.lost_calls = getattr(self, "lost_calls", {})
+        """Add what release 2.0 lacks, and watch the sessions that it has stored."""
+        vars(self).update({**vars(Schedule()), **vars(self)})
+        if self.rule is not None and self.new_rule_due_ms and not self.backlog:
+            self.backlog = [Span(self.rule, None, self.due_ms, self.due_ms)]
         self._watch_sessions()
 
     def __concoord_cancelled__(self, command: Command) -> None:
@@ -213,39 +328,132 @@ class Schedule:
                 self.lost_calls[session] = number
 
     def _lost(self, session: int) -> None:
-        """Forget the waiters of a session, and repeat its due time. This is no failure."""
+        """Forget the waiters of a session, and repeat its due time."""
         for command in [each for each in self.waiters if each.client.session == session]:
             self._remove(command)
         self.early_cancellations = {
             id_: owner for id_, owner in self.early_cancellations.items() if owner != session
         }
         if self.holder and self.holder.session == session:
-            self.holder = None
+            # A client that died while it waited has not run the job.
+            self._end_attempt(has_failed=self.has_begun)
         self._dispatch()
 
+    def _exceed_limit(self) -> None:
+        self._end_attempt(has_failed=True)
+        self._dispatch()
+
+    def _end_attempt(self, *, has_failed: bool) -> None:
+        if self.limit_timer is not None:
+            concoord.cancel_later(self.limit_timer)
+        self.holder, self.has_begun, self.limit_timer = None, False, None
+        self.failures += has_failed
+
+    def _is_past(self, due_ms: int) -> bool:
+        """Return whether a time is one that earlier rules cover."""
+        return due_ms <= max([self.last_assigned_ms, *(it.until_ms for it in self.backlog[-1:])])
+
+    def _end_rule(self, until_ms: int) -> None:
+        """Move the due times of the rule that have come to the backlog."""
+        first_ms = self.new_rule_due_ms if self.backlog else self.due_ms
+        if self.rule is not None and not self.is_paused and first_ms and first_ms <= until_ms:
+            self.backlog.append(Span(self.rule, self.timetable, first_ms, until_ms))
+            del self.backlog[1 : 1 - BACKLOG_MAX]
+
+    def _begin_rule(self, first_due_ms: int) -> None:
+        if self.backlog:
+            self.new_rule_due_ms = first_due_ms
+        else:
+            self.due_ms = first_due_ms
+        self._dispatch()
+
+    def _current_span(self) -> Span:
+        """Return the span of `due_ms`. The present rule decides what happens to missed times."""
+        rule = self.rule or {}
+        if not self.backlog:
+            return Span(rule, self.timetable, self.due_ms, TIME_MAX_MS)
+        span = self.backlog[0]
+        return dataclasses.replace(span, rule={**span.rule, "catch_up": rule.get("catch_up", True)})
+
+    def _advance(self, next_due_ms: int) -> None:
+        """Replace the due time by the next one of its rule, or by the first one of a later rule."""
+        if self.backlog and next_due_ms > self.backlog[0].until_ms:
+            del self.backlog[0]
+            if self.backlog:
+                next_due_ms = self.backlog[0].first_ms
+            else:
+                next_due_ms, self.new_rule_due_ms = self.new_rule_due_ms or next_due_ms, None
+        self.due_ms = next_due_ms
+        self.attempts = self.failures = 0
+
     def _dispatch(self) -> None:
-        """Assign the due time to the first waiter if it has come. Otherwise set a timer."""
+        """Assign the due time or start its job, if it has come. Otherwise set a timer."""
         self._watch_sessions()
+        self._remove_if_unused()
         if self.timer is not None:
             concoord.cancel_later(self.timer)
             self.timer = None
+        if self.task is not None and self._remaining_ms() == 0:
+            self._try_to_start_job()
         remaining_ms = self._remaining_ms()
-        if remaining_ms is None or not self.waiters:
+        if remaining_ms is None or (self.task is None and not self.waiters):
             return
-        if remaining_ms == 0:
+        if self.task is None and remaining_ms == 0:
             first = next(iter(self.waiters))
             concoord.wake(first, self._assign(self._remove(first)))
+            return
+        # All schedules check at the same times, so that one log entry serves many of them.
+        check_ms = CHECK_INTERVAL_MS - round(concoord.log_time() * 1000) % CHECK_INTERVAL_MS
+        if self.task is not None:
+            check_ms += TASK_CHECK_INTERVAL_MS - CHECK_INTERVAL_MS
+        delay_ms = max(DELAY_MIN_MS, min(remaining_ms, check_ms))
+        self.timer = concoord.call_later(delay_ms / 1000, "_dispatch")
+
+    def _try_to_start_job(self) -> None:
+        try:
+            self._start_job()
+        except Exception as error:  # such as a cluster that has no `Jobs`
+            self.error = f"{type(error).__name__}: {error}"[:1000]
+            self.retry_at_ms = _now_ms() + CHECK_INTERVAL_MS
+
+    @_atomic
+    def _start_job(self) -> None:
+        """Start the job of the due time, and continue with the next one."""
+        # Only a cluster that hosts this class needs to store its source.
+        from concoord.object.jobs import Jobs
+
+        span, due_ms = self._current_span(), self.due_ms
+        if span.timetable is None:
+            # Only clients can compute the due times of this earlier rule.
+            next_due_ms = span.until_ms + 1
         else:
-            # All schedules check at the same times, so that one log entry serves them all.
-            check_ms = CHECK_INTERVAL_MS - round(concoord.log_time() * 1000) % CHECK_INTERVAL_MS
-            delay_ms = max(DELAY_MIN_MS, min(remaining_ms, check_ms))
-            self.timer = concoord.call_later(delay_ms / 1000, "_dispatch")
+            if span.rule["catch_up"] == "latest":
+                due_ms = _timetable.latest(span.timetable, due_ms, min(_now_ms(), span.until_ms))
+            after_ms = due_ms if span.rule["catch_up"] else _now_ms()
+            next_due_ms = _timetable.after(span.timetable, after_ms)
+        options = dict(self.task or {})
+        # `concoord check` does not see that `_atomic` marks this method.
+        queue = concoord.get(Jobs, options.pop("queue"))  # concoord: ignore
+        queue.start(**options, id=job_id(concoord.object_name(), due_ms))
+        self.last_assigned_ms, self.error = due_ms, None
+        self._advance(next_due_ms)
 
     def _remaining_ms(self) -> int | None:
-        """Return the time until the run is due; None without a rule, or while it is held."""
-        if self.rule is None or self.holder:
+        """Return the time until the run is due; None without a rule, or while held or paused."""
+        if self.rule is None or self.holder or self.is_paused:
             return None
         return max(0, max(self.due_ms, self.retry_at_ms) - _now_ms())
+
+    def _remove_if_unused(self) -> None:
+        """Keep a late call from bringing back a schedule that was removed."""
+        if self.rule is None and not self.waiters and not self.early_cancellations:
+            # Cluster version 1 can't do this.
+            with contextlib.suppress(AttributeError, RuntimeError):
+                concoord.remove_self()
+
+    def _refusal(self) -> bool | None:
+        self._remove_if_unused()
+        return None if self.rule is None else False
 
     def _assign(self, request: Request) -> dict[str, Any]:
         self.holder, self.last_assigned_ms = request, self.due_ms
@@ -253,8 +461,10 @@ class Schedule:
         self._watch_sessions()
         # Tokens start from the time, so they also grow if the object is removed and created again.
         self.token = max(self.token + 1, _now_ms() * 1000)
+        span = self._current_span()
         return {
-            "rule": self.rule,
+            "rule": span.rule,
+            "until_ms": span.until_ms,
             "due_ms": self.due_ms,
             "now_ms": _now_ms(),
             "token": self.token,
@@ -283,6 +493,21 @@ def _call_when_lost(session: int) -> int | None:
         return concoord.call_when_lost(session, "_lost", session)
     except (AttributeError, RuntimeError):
         return None
+
+
+def _check_version() -> None:
+    try:
+        concoord.object_name()
+    except (AttributeError, RuntimeError):
+        message = "a rule with a task needs ConCoord 2.1 or later on all replicas"
+        raise RuntimeError(message) from None
+
+
+def job_id(name: str, due_ms: int) -> str:
+    """Return the id of the job that a schedule starts, as in `report@2027-01-31T03:00:00Z`."""
+    due = datetime.datetime.fromtimestamp(due_ms // 1000, datetime.timezone.utc)
+    fraction = f".{due_ms % 1000:03}" if due_ms % 1000 else ""
+    return f"{name}@{due:%Y-%m-%dT%H:%M:%S}{fraction}Z"
 
 
 def _now_ms() -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import shlex
 import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.proxy import Proxy
+from concoord._client.upgrade_advice import outdated_class
 from concoord._concoord import Client
 from concoord.exception import NoSuchMethodError
 from concoord.object.ratelimiter import check_limit
@@ -41,14 +41,7 @@ def upgrade_advice(client: Client) -> Iterator[None]:
     try:
         yield
     except NoSuchMethodError as error:
-        # The options of the bootstrap name this program's token, which may not upgrade.
-        replicas = shlex.quote(client.bootstrap.partition("?")[0])
-        message = (
-            f"{error}: the cluster stores the RateLimiter of an earlier release. When all replicas "
-            f"have this release, run `concoord upgrade {RateLimiter._class} -b {replicas}` in the "  # noqa: SLF001 - of this module
-            "folder of the cluster's other classes"
-        )
-        raise NoSuchMethodError(message) from None
+        raise outdated_class(client, RateLimiter._class, error) from None  # noqa: SLF001 - of this module
 
 
 class RateLimiter(Proxy):

@@ -1,0 +1,78 @@
+"""Operators see which processes hold an object of a Python class."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import re
+import subprocess
+import time
+
+from dev import CONCOORD
+
+import concoord
+from concoord.aio.schedule import Schedule as AwaitedSchedule
+from concoord.proxy.schedule import Schedule
+from concoord.testing import Cluster
+
+SOURCE = """
+import concoord
+from concoord.threadingobject.dlock import DLock
+
+class Room:
+    def __init__(self):
+        self.lock, self.guests = DLock(), {}
+
+    def lock_up(self, _concoord_command):
+        self.lock.acquire(_concoord_command)
+
+    def enter(self, since):
+        self.guests[concoord.caller().session] = since
+        concoord.call_when_lost(concoord.caller().session, "leave")
+
+    def leave(self):
+        self.guests.clear()
+
+    def __concoord_holders__(self):
+        return self.guests
+"""
+
+
+def test_holders_of_hosted_objects_are_named_and_listed_in_pages(tmp_path, monkeypatch):
+    def run(*words: str) -> str:
+        return subprocess.check_output([*CONCOORD, *words, "-b", cluster.address], text=True)
+
+    def held() -> list[tuple[str, list[int]]]:
+        listed = json.loads(run("locks", "--json"))
+        return [(it["name"], [holder["process"] for holder in it["holders"]]) for it in listed]
+
+    (tmp_path / "rooms.py").write_text(SOURCE)
+    monkeypatch.syspath_prepend(tmp_path)
+    room, own = concoord.proxy_for(__import__("rooms").Room), [os.getpid()]
+    with (
+        Cluster(1, [Schedule, "rooms.Room"], durable=True) as cluster,
+        Schedule(cluster.address, name="nightly", every=0.01) as schedule,
+    ):
+        assert (schedule.holders(), held()) == ([], [])
+        rooms = {f"{it:02}": room(session=schedule.session, name=f"{it:02}") for it in range(60)}
+        for each in rooms.values():
+            each.enter(1000)
+        # A backup makes a checkpoint, so some of the objects are only in the store.
+        run("snapshot", "save", str(tmp_path / "backup"))
+        rooms.pop("07").leave()
+        rooms.pop("08").enter("no time")
+        (locked := room(session=schedule.session, name="locked")).lock_up()
+        assert math.isnan(locked.holders()[0].since)
+        with schedule.take():
+            (holder,) = schedule.holders()
+            assert (holder.process, holder.session) == (os.getpid(), schedule.session.number)
+            assert 0 <= time.time() - holder.since < 60
+            awaited = AwaitedSchedule(session=schedule.session, name="nightly")
+            assert asyncio.run(awaited.holders()) == [holder]
+            assert held() == [(name, own) for name in ("nightly", *rooms, "locked")]
+            for words in ["locks"], ["objects", "show", "Schedule", "nightly"]:
+                assert re.search(rf"holds +\S+ +{os.getpid()} ", run(*words))
+        assert schedule.holders() == []
+        assert "must return a dict of sessions and times" in cluster.replicas[0].log
