@@ -17,7 +17,7 @@ mod calls;
 mod catalog;
 mod directory;
 mod encoding;
-pub(crate) mod events;
+pub(crate) mod event_state;
 mod guards;
 mod hosted_steps;
 mod idempotency;

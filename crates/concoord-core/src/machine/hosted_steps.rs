@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answer_hash::AnswerHash;
 use super::applying::{Applying, Effect, outcome_of};
-use super::events::Rules;
+use super::event_state::Rules;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::CallStatus;
 use super::state::State;

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::catalog::Catalog;
 use super::directory::{Directory, ObjectId};
-use super::events::Events;
+use super::event_state::Events;
 use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::quota_state::Quotas;

@@ -8,7 +8,7 @@ use concoord_protocol::transaction;
 use concoord_test::Random;
 
 use super::*;
-use crate::machine::events::NoEvents;
+use crate::machine::event_state::NoEvents;
 
 const ALL: &EventFilter = &EventFilter::All;
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::format::entry::Times;
 use crate::machine::catalog::Catalog;
 use crate::machine::directory::{Directory, EncodedObjects, ObjectId};
-use crate::machine::events::Events;
+use crate::machine::event_state::Events;
 use crate::machine::idempotency::IdempotencyKeys;
 use crate::machine::pending_upgrade::{PendingUpgrade, Unfinished};
 use crate::machine::quota_state::Quotas;

@@ -44,7 +44,7 @@ use super::reads::ReadKind;
 use super::waiting_readers::{ReaderId, WaitingReaders};
 use crate::format::entry::Command;
 use crate::machine::Machine;
-use crate::machine::events::NoEvents;
+use crate::machine::event_state::NoEvents;
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::Action;
 

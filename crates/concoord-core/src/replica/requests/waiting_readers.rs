@@ -14,7 +14,7 @@ use concoord_protocol::message::EventPoll;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::builtin::map::{KeyFilter, topics_of};
-use crate::machine::events::EventMarks;
+use crate::machine::event_state::EventMarks;
 use crate::machine::{Catalog, Machine};
 
 /// A connection, and the client's number of the poll.
