@@ -20,7 +20,7 @@ from frames import WorkerProcess
 from servers import reserved_port
 
 import concoord
-from concoord._client.schedule_rules import StoredRule
+from concoord._schedules.rules import StoredRule
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
 from concoord.object import schedule as hosted
 from concoord.proxy.counter import Counter

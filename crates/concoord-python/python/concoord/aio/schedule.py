@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 from concoord._client.aio import Proxy
 from concoord._client.existence import remove
 from concoord._client.loop_calls import call
-from concoord._client.schedule_calls import (
+from concoord._schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
     NOT_GUARDED,
     BaseRun,
     ScheduleCalls,
 )
-from concoord._client.schedule_rules import Rule, StoredRule, read_rule, stored_task
+from concoord._schedules.rules import Rule, StoredRule, read_rule, stored_task
 
 if TYPE_CHECKING:
     import datetime
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._client.schedule_rules import CatchUp
     from concoord._client.session import Session
     from concoord._concoord import Client
     from concoord._jobs.tasks import BaseTask
+    from concoord._schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
 

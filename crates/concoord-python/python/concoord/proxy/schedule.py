@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from concoord._client.existence import remove
 from concoord._client.proxy import Proxy
-from concoord._client.schedule_calls import (
+from concoord._schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
     NOT_GUARDED,
@@ -19,7 +19,7 @@ from concoord._client.schedule_calls import (
     ScheduleCalls,
     finish,
 )
-from concoord._client.schedule_rules import Rule, StoredRule, read_rule, stored_task
+from concoord._schedules.rules import Rule, StoredRule, read_rule, stored_task
 
 if TYPE_CHECKING:
     import datetime
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._client.schedule_rules import CatchUp
     from concoord._client.session import Session
     from concoord._concoord import Client
     from concoord._jobs.tasks import BaseTask
+    from concoord._schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
 

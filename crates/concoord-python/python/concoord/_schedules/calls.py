@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from concoord._client.batch import Call
 from concoord._client.later import hub
-from concoord._client.schedule_rules import Rule, StoredRule, read_rule
 from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs.start import JOBS
+from concoord._schedules.rules import Rule, StoredRule, read_rule
 from concoord.exception import (
     AccessDeniedError,
     CallTimeoutError,

@@ -1,0 +1,1 @@
+"""What the proxies of a schedule share: its rules, and their calls."""
