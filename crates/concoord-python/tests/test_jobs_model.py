@@ -315,6 +315,15 @@ def test_jobs_that_must_wait_are_not_read_by_take(objects, monkeypatch):
     assert len(used) <= 5
 
 
+def test_key_with_a_greater_limit_uses_all_its_slots_after_older_jobs(objects):
+    queue = objects.get(Jobs)
+    for name, per_key in zip("abcdef", [3, 3, 3, 1, 3, 3], strict=True):
+        queue.start("task", id=name, key="key", per_key=per_key)
+    for job in queue.take("worker", {"task": POLICY}, 9, 0):
+        queue.finish(job["id"], job["token"], b"")
+    assert [it["id"] for it in queue.take("worker", {"task": POLICY}, 9, 0)] == ["d", "e", "f"]
+
+
 def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch):
     monkeypatch.setattr(jobpage, "KEYS_MAX", 4)
     queue = objects.get(Jobs)

@@ -358,14 +358,15 @@ class Jobs:
         return is_free
 
     def _unblock(self, task: str, key: str) -> None:
-        """Give the free slot of a key to its first job."""
-        for entry in self.root.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
-            *_, order, per_key, _, id = entry.split("\t")
+        """Give the free slots of a key to its first jobs. Their limits may differ."""
+        while entries := self.root.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
+            *_, order, per_key, _, id = entries[0].split("\t")
             place = READY, order, task, id, key, int(per_key)
-            if self._take_slot(place):
-                discard_at_root(self.root, entry)
-                self._insert(_entry(place))
-                self._offer(task)
+            if not self._take_slot(place):
+                return
+            discard_at_root(self.root, entries[0])
+            self._insert(_entry(place))
+            self._offer(task)
 
     def _insert(self, entry: str) -> None:
         self.insertions += 1
