@@ -365,6 +365,26 @@ def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
     assert asked(spawn(), "second")[0] == 1
 
 
+def test_further_signals_do_not_end_the_hand_back(jobs, monkeypatch):
+    call = worker_module.call
+
+    async def signal_again(client, method, args, kwargs):
+        if method == "hand_back":
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.sleep(0.05)
+        return await call(client, method, args, kwargs)
+
+    @jobs.task
+    async def stop(job):
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(worker_module, "call", signal_again)
+    handle = stop.start()
+    jobs.run_forever()
+    assert outcomes(jobs, handle) == ["handed_back"]
+
+
 def test_sigterm_for_a_forked_child_ends_only_that(jobs, spawn):
     spawn()
     for _ in range(2):

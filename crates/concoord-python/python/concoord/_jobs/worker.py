@@ -20,6 +20,7 @@ import signal
 import socket
 import threading
 import traceback
+from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
@@ -59,18 +60,25 @@ class Worker:
         self._running: dict[asyncio.Task[None], BaseJob] = {}
         self._threads = _Threads()
         self._has_room = asyncio.Event()
+        self._stopped: futures.Future[BaseException | None] = futures.Future()
+
+    def stop(self, error: BaseException | None = None) -> None:
+        """Make `run` return, or raise this error. Any thread may call it, any number of times."""
+        with contextlib.suppress(futures.InvalidStateError):
+            self._stopped.set_result(error)
 
     async def run(self) -> None:
-        """Run jobs until this is cancelled or the proxy is closed. Then hand them back."""
-        self._refusal: asyncio.Future[None] = asyncio.Future()
+        """Run jobs until `stop`, a cancellation, or the end of the proxy. Then hand them back."""
         taking = asyncio.create_task(self._take_forever())
+        taking.add_done_callback(self._end)
         try:
-            with contextlib.suppress(ClosedError):
-                await next(asyncio.as_completed([taking, self._refusal]))
+            error = await asyncio.wrap_future(self._stopped)
+            if error is not None and not isinstance(error, ClosedError):
+                raise error
         finally:
             for job in self._running.values():
                 job._has_left = True
-            for each in (taking, self._refusal, *self._running):
+            for each in (taking, *self._running):
                 each.cancel()
             self._threads.close()
             await asyncio.wait([taking])
@@ -108,11 +116,11 @@ class Worker:
         running.add_done_callback(self._end)
 
     def _end(self, running: asyncio.Task[None]) -> None:
-        del self._running[running]
+        self._running.pop(running, None)
         self._has_room.set()
         # A worker that may not report must stop, or it would hold its jobs for ever.
-        if not running.cancelled() and (error := running.exception()) and not self._refusal.done():
-            self._refusal.set_exception(error)
+        if not running.cancelled() and (error := running.exception()):
+            self.stop(error)
 
     async def _run_job(self, task: BaseTask, job: BaseJob, arguments: bytes) -> None:
         work: asyncio.Future[Outcome]
@@ -221,11 +229,10 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     os.register_at_fork(after_in_child=restore)
 
     async def run() -> None:
-        running = asyncio.create_task(Worker(jobs, concurrency).run())
+        worker = Worker(jobs, concurrency)
         for number in numbers:
-            asyncio.get_running_loop().add_signal_handler(number, running.cancel)
-        with contextlib.suppress(asyncio.CancelledError):
-            await running
+            asyncio.get_running_loop().add_signal_handler(number, worker.stop)
+        await worker.run()
 
     try:
         asyncio.run(run())
@@ -236,32 +243,21 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
 @contextlib.contextmanager
 def in_thread(jobs: Registry, concurrency: int) -> Iterator[None]:
     """Run a worker during a `with` block. Its end raises the error that has stopped the worker."""
-    worker, (stop, stopped) = Worker(jobs, concurrency), socket.socketpair()
-    errors: list[Exception] = []
+    worker, errors = Worker(jobs, concurrency), []
 
-    async def run() -> None:
-        running = asyncio.create_task(logged(worker))
-        loop = asyncio.get_running_loop()
-
-        def cancel() -> None:
-            loop.remove_reader(stopped)
-            running.cancel()
-
-        loop.add_reader(stopped, cancel)
+    def run() -> None:
         try:
-            with contextlib.suppress(asyncio.CancelledError):
-                await running
+            asyncio.run(logged(worker))
         except Exception as error:
             errors.append(error)
 
-    thread = threading.Thread(target=lambda: asyncio.run(run()), name="concoord-jobs", daemon=True)
-    with stop, stopped:
-        thread.start()
-        try:
-            yield
-        finally:
-            stop.send(b"x")
-            thread.join()
+    thread = threading.Thread(target=run, name="concoord-jobs", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        worker.stop()
+        thread.join()
     if errors:
         raise errors[0]
 

@@ -188,14 +188,14 @@ class Jobs(Proxy, tasks.Registry):
     @contextlib.asynccontextmanager
     async def worker(self, concurrency: int = CONCURRENCY) -> AsyncIterator[None]:
         """Run jobs in the background during an `async with` block. Its end hands them back."""
-        running = asyncio.create_task(logged(Worker(self, concurrency)))
+        worker = Worker(self, concurrency)
+        running = asyncio.create_task(logged(worker))
         try:
             yield
         finally:
-            running.cancel()
+            worker.stop()
             await asyncio.wait([running])
-        if not running.cancelled():
-            running.result()
+        running.result()
 
     def _ask(self, method: str, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         reply: Coroutine[Any, Any, Any] = self._call(method, *args, **kwargs)
