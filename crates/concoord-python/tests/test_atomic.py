@@ -482,3 +482,45 @@ def test_new_object_stays_exactly_if_its_atomic_method_has_kept_its_changes() ->
         objects.get(Purse, "alice").pay("bob")
     balances = {name: objects.get(Purse, name).add(0) for name in objects.names(Purse)}
     assert balances == {"alice": -5, "bob": 5}
+
+
+class Keeper:
+    def __init__(self) -> None:
+        self.items, self.seen = [], []
+
+    def plan(self, shares_items: bool) -> None:
+        self.timer = concoord.call_later(1, "_note", self.items if shares_items else "plain")
+
+    def add(self, item: str) -> list:
+        self.items.append(item)
+        return self.seen
+
+    @concoord.atomic
+    def spoil(self) -> None:
+        self.items.append("undone")
+        concoord.cancel_later(self.timer)
+        concoord.call_later(1, "_note", "undone")
+        raise LookupError
+
+    @concoord.atomic
+    def spoil_twice(self) -> None:
+        with contextlib.suppress(LookupError):
+            concoord.get(Keeper, "other").spoil()
+        concoord.get(Keeper, "other").plan(False)
+        raise LookupError
+
+    def _note(self, value: object) -> None:
+        self.seen.append(value)
+
+
+@pytest.mark.parametrize(("shares_items", "seen"), [(False, "plain"), (True, ["kept", "last"])])
+def test_undo_restores_timers_and_what_they_share_with_their_object(shares_items, seen) -> None:
+    objects = LocalObjects(Keeper)
+    keeper = objects.get(Keeper, "other")
+    keeper.plan(shares_items)
+    for method in keeper.spoil, objects.get(Keeper).spoil_twice:
+        with pytest.raises(LookupError):
+            method()
+    keeper.add("kept")
+    objects.advance(1)
+    assert keeper.add("last") == [seen]

@@ -5,17 +5,20 @@ from __future__ import annotations
 import collections
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.waits import Timer, Waits
+from concoord._host.copies import IMMUTABLE
+from concoord._host.waits import Command, Timer, Waits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from concoord._host.waits import Key
+    from concoord._host.waits import Key, Queue
 
 OWN: Key = ("", "")
 """The key of the object in its own `Waits`. So its record does not name its class."""
 
 SESSIONS = range(1 << 64)
+
+UNCHANGING = IMMUTABLE | {Command}
 
 
 class ObjectWaits(Waits):
@@ -25,6 +28,8 @@ class ObjectWaits(Waits):
         """Start with nothing, or with what `state` has returned."""
         self._lost: dict[int, Timer] = {}
         """The calls of `call_when_lost`, by their numbers. Each has its session as `due`."""
+        self._has_plain_calls = False
+        """Whether `is_plain` has accepted all calls that are parked now."""
         super().__init__()
         if state is not None:
             self.restore(state)
@@ -33,6 +38,7 @@ class ObjectWaits(Waits):
         """Replace the contents by what `state` has returned."""
         state = state or ({}, [], {}, {}, 0)
         self._parked, self._timers, self._owned, self._lost, self.last_number = state
+        self._has_plain_calls = False
         self._reset_step()
 
     @classmethod
@@ -54,6 +60,28 @@ class ObjectWaits(Waits):
         if not self.last_number and not self._parked:
             return None
         return self._parked, self._timers, self._owned, self._lost, self.last_number
+
+    def is_plain(self) -> bool:
+        """Return whether nothing in it can change in place, or be a part of the object."""
+        self._has_plain_calls = self._has_plain_calls or all(
+            it.queue is None and type(it.value) in IMMUTABLE for it in self._parked.values()
+        )
+        if not self._has_plain_calls:
+            return False
+        for timer in self.timers:
+            if timer.kwargs or not UNCHANGING.issuperset(map(type, timer.args)):
+                return False
+        return not self._owned
+
+    def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
+        """Park the current call or wake others, as `Waits.blocking_outcome` does."""
+        self._has_plain_calls = False
+        return super().blocking_outcome(error)
+
+    def move(self, command: Command, queue: Queue) -> bool:
+        """Move a parked call to another queue, as `Waits.move` does."""
+        self._has_plain_calls = False
+        return super().move(command, queue)
 
     @property
     def timers(self) -> tuple[Timer, ...]:

@@ -39,16 +39,21 @@ _restored: list[Any] = []
 class SavedObject:
     """An object with its timers, parked calls and locks, or the absence of one."""
 
-    __slots__ = ("_hosted", "_loaded", "_pickled", "_sessions_seen", "instance")
+    __slots__ = ("_hosted", "_loaded", "_pickled", "_sessions_seen", "_waits", "instance")
 
     def __init__(self, hosted: HostedClass, loaded: Loaded) -> None:
         """Pickle the object."""
         self._hosted, self._loaded, self._sessions_seen = hosted, loaded, loaded.sessions_seen
         self.instance = loaded.instance
+        # Pickling takes microseconds for each parked call and timer, and there may be thousands.
+        waits = loaded.waits.state()
+        self._waits = None
+        if waits is not None and loaded.waits.is_plain():
+            self._waits, waits = _copied(waits), None
         reducers = {**copyreg.dispatch_table, hosted.cls: self._reduce}
         with Apart():
             value = None if self.instance is None else hosted.serializer.to_value(self.instance)
-            self._pickled = pickling.dumps((value, loaded.waits.state()), dispatch_table=reducers)
+            self._pickled = pickling.dumps((value, waits), dispatch_table=reducers)
 
     def _reduce(self, value: Any) -> Any:
         create, arguments, *rest = value.__reduce_ex__(pickling.PROTOCOL)
@@ -68,8 +73,14 @@ class SavedObject:
                 # The `__reduce__` of the class has created another one.
                 _move_state(value, _emptied())
         _restored.clear()
-        self._loaded.waits.restore(waits)
+        self._loaded.waits.restore(waits if self._waits is None else _copied(self._waits))
         self._loaded.sessions_seen = self._sessions_seen
+
+
+def _copied(waits: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Copy the containers of `ObjectWaits.state`, but not their items."""
+    parked, timers, owned, lost, last_number = waits
+    return parked.copy(), timers.copy(), owned.copy(), lost.copy(), last_number
 
 
 def _emptied() -> Any:
