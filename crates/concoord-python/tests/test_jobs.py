@@ -20,6 +20,7 @@ from dev import CONCOORD, until
 
 import concoord
 from concoord._jobs import worker as worker_module
+from concoord._jobs.tasks import Policy
 from concoord.aio.jobs import Jobs as AsyncJobs
 from concoord.exception import (
     AccessDeniedError,
@@ -31,7 +32,6 @@ from concoord.exception import (
     NoSuchMethodError,
     RefusedError,
 )
-from concoord.object.jobs import WAITERS_MAX
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster
 
@@ -77,6 +77,12 @@ def asked(process, step):
 
 def outcomes(jobs, handle):
     return [it["outcome"] for it in jobs.show(handle.id)["attempts"]]
+
+
+def parked(cluster, jobs):
+    """Return how many calls wait at the queue."""
+    command = [*CONCOORD, "objects", "show", "Jobs", jobs._client.name, "--json"]
+    return json.loads(subprocess.check_output([*command, "-b", cluster.address]))["parked"]
 
 
 def wait_for_workers(jobs, count=1):
@@ -241,7 +247,7 @@ def test_cancelled_job_ends_at_its_next_step(jobs):
         handle.result()
 
 
-def test_limits_hold_across_workers_and_many_clients_get_results(jobs):
+def test_limits_hold_across_workers_and_many_clients_get_results(cluster, jobs):
     running, seen = [], []
 
     def count(job, group):
@@ -253,13 +259,26 @@ def test_limits_hold_across_workers_and_many_clients_get_results(jobs):
 
     limited = jobs.task(name="limited", concurrency=2)(count)
     keyed = jobs.task(name="keyed")(count)
-    groups = ["all", "x", "y"] * (WAITERS_MAX // 2)
+    groups = ["all", "x", "y"] * 16
     handles = [limited.start(it) if it == "all" else keyed.start(it, key=it) for it in groups]
     with ThreadPoolExecutor(len(handles)) as pool:
         results = pool.map(lambda it: it.result(30), handles)
+        until(lambda: parked(cluster, jobs) == len(handles))
         with jobs.worker(), jobs.worker():
             assert list(results) == groups
     assert dict(sorted(seen)) == {"all": 2, "x": 1, "y": 1}
+
+
+def test_waiting_client_gets_the_result_of_a_job_that_is_deleted_at_once(cluster, jobs):
+    handle = jobs.start("task")
+    (job,) = jobs._call("take", "worker", {"task": vars(Policy())}, 1)
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(handle.result, 30)
+        until(lambda: parked(cluster, jobs))
+        with jobs.session.transaction():
+            jobs._call("finish", handle.id, job["token"], concoord.encode(7))
+            handle.delete()
+        assert result.result() == 7
 
 
 def test_unknown_task_waits_for_a_worker_that_knows_it(cluster, jobs):

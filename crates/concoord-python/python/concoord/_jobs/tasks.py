@@ -32,9 +32,6 @@ if TYPE_CHECKING:
 
 State = Literal["ready", "running", "sleeping", "waiting", "done", "dead", "cancelled"]
 
-POLL_SECONDS = 0.2
-"""How often a handle asks for its result while too many others wait."""
-
 
 class TaskOptions(TypedDict, total=False):
     """The options of `Jobs.task`. `Policy` has their defaults."""

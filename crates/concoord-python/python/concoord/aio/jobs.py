@@ -41,11 +41,9 @@ class Handle(Generic[R]):
 
     async def result(self, timeout: float | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
-        deadline = tasks.Deadline(self.id, timeout)
-        while (outcome := await self._call("outcome"))[0] not in FINISHED:
-            seconds = deadline.remaining(outcome[0])
-            if not await self._call("wait", seconds):
-                await asyncio.sleep(min(seconds, tasks.POLL_SECONDS))
+        deadline, outcome = tasks.Deadline(self.id, timeout), await self._call("outcome")
+        while outcome[0] not in FINISHED:
+            outcome = await self._call("wait", deadline.remaining(outcome[0]))
         result: R = tasks.result_of(self.id, *outcome)
         return result
 

@@ -1,6 +1,6 @@
 """A queue of jobs that outlive their workers. `concoord.proxy.jobs.Jobs` is its proxy.
 
-Each job is an object of its own. The queue has only counters, the calls that wait, and the root of
+Each job is an object of its own. The queue has only counters, the idle workers, and the root of
 an index. So its size does not depend on the number of jobs. The index has these entries, whose
 fields are separated by tabs:
 
@@ -39,6 +39,7 @@ from concoord.object.storedjob import (
     STATES,
     TIMED_OUT,
     Move,
+    Outcome,
     Place,
     StoredJob,
     check_name,
@@ -60,9 +61,6 @@ TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
 
-WAITERS_MAX = 32
-"""Each call pickles the waiting ones. So further clients must poll for their results."""
-
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
@@ -82,8 +80,6 @@ class Jobs:
         self.totals = dict.fromkeys(("started", DONE, DEAD, CANCELLED, FAILED, LOST, TIMED_OUT), 0)
         self.takers: dict[Any, tuple[int, dict[str, int | None]]] = {}
         """The calls of `take` that wait, each with its timer and the limits of its tasks."""
-        self.waiters: dict[Any, tuple[int, str]] = {}
-        """The calls of `wait`, each with its timer and its job."""
         self.is_reminding = False
 
     @concoord.atomic
@@ -194,23 +190,20 @@ class Jobs:
         return details if details["state"] else None
 
     @concoord.readonly
-    def outcome(self, id: str) -> tuple[str, bytes | None, str | None]:
+    def outcome(self, id: str) -> Outcome:
         """Return the state of a job, its encoded result, and its last error."""
-        state, result, error = _job(id).outcome()
-        if state is None:
+        outcome = _job(id).outcome()
+        if outcome[0] is None:
             raise _no_such_job(id)
-        return state, result, error
+        return outcome
 
     @concoord.atomic
-    def wait(self, id: str, seconds: float, _concoord_command: Any = None) -> bool:
-        """Wait until a job has finished, or for some time. Return False if too many calls wait."""
+    def wait(self, id: str, seconds: float, _concoord_command: Any = None) -> Outcome:
+        """Return the `outcome` once the job has finished, or after these seconds."""
         check_number("seconds", seconds)
-        if self.outcome(id)[0] in FINISHED:
-            return True
-        if len(self.waiters) >= WAITERS_MAX:
-            return False
-        self.waiters[_concoord_command] = self._limit_wait(_concoord_command, seconds), id
-        raise BlockingReturn(True)
+        if outcome := _existing(id).wait(_concoord_command, min(seconds, WAIT_SECONDS_MAX)):
+            return outcome
+        raise BlockingReturn(None)
 
     @concoord.atomic
     def take(
@@ -247,8 +240,9 @@ class Jobs:
             return taken
         # Workers of one program share the dict, which is then pickled once.
         limits = next((it for _, it in self.takers.values() if it == limits), limits)
-        self.takers[_concoord_command] = self._limit_wait(_concoord_command, seconds), limits
-        raise BlockingReturn([])
+        timer = concoord.call_later(min(seconds, WAIT_SECONDS_MAX), "_end_take", _concoord_command)
+        self.takers[_concoord_command] = timer, limits
+        raise BlockingReturn(None)
 
     @concoord.atomic
     def store_step(self, id: str, token: int, name: str, result: bytes, seconds: float) -> bool:
@@ -307,9 +301,16 @@ class Jobs:
         """Follow a job whose timer has fired."""
         self._move(move, outcome)
 
+    @concoord.internal
+    def end_waits(self, commands: list[Any], outcome: Outcome | Exception) -> None:
+        """End calls of `wait`. They are parked here, but their job keeps them and their timers."""
+        for command in commands:
+            concoord.wake(command, outcome)
+
     def __concoord_cancelled__(self, command: Any) -> None:
-        """Forget a call that no longer waits."""
-        self._end_wait(command)
+        """Forget a `take` that no longer waits."""
+        if command in self.takers:
+            self._end_take(command)
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
         """Update the index and the counters, and wake calls. Return whether there is a move."""
@@ -336,7 +337,7 @@ class Jobs:
             self._offer(task)
 
     def _arrive(self, place: Place, *, has_slot: bool) -> None:
-        state, _, task, id, key, _ = place
+        state, _, task, _, key, _ = place
         self._count(task, state, 1)
         if state == READY and key is not None and not has_slot and not self._take_slot(place):
             self._insert(_blocked_entry(place))
@@ -346,8 +347,6 @@ class Jobs:
             self._offer(task)
         elif state in FINISHED:
             self.totals[state] += 1
-            for command in [it for it, (_, awaited) in self.waiters.items() if awaited == id]:
-                self._end_wait(command)
 
     def _take_slot(self, place: Place) -> bool:
         _, _, task, id, key, per_key = place
@@ -394,7 +393,7 @@ class Jobs:
     def _offer(self, task: str) -> None:
         """Wake the first worker that may take a job of this task."""
         for command, (_, limits) in list(self.takers.items()):
-            if task in limits and self._room(task, limits[task]) and self._end_wait(command):
+            if task in limits and self._room(task, limits[task]) and self._end_take(command):
                 if self.takers and not self.is_reminding:
                     self.is_reminding = True
                     concoord.call_later(REMIND_SECONDS, "_remind")
@@ -404,16 +403,12 @@ class Jobs:
         self.is_reminding = False
         for command, (_, limits) in list(self.takers.items()):
             if any(self._room(task, limit) for task, limit in limits.items()):
-                self._end_wait(command)
+                self._end_take(command)
 
-    def _limit_wait(self, command: Any, seconds: float) -> int:
-        return concoord.call_later(min(seconds, WAIT_SECONDS_MAX), "_end_wait", command)
-
-    def _end_wait(self, command: Any) -> bool:
-        """End a call of `take` or `wait`. Return False if its client had gone."""
-        timer, _ = self.takers.pop(command, None) or self.waiters.pop(command)
-        concoord.cancel_later(timer)
-        return concoord.wake(command)
+    def _end_take(self, command: Any) -> bool:
+        """End a call of `take` that waits. Return False if its client had gone."""
+        concoord.cancel_later(self.takers.pop(command)[0])
+        return concoord.wake(command, [])
 
 
 def _check_start(task: str, delay: float, priority: int, key: str | None, per_key: int) -> None:

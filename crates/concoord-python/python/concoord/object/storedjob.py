@@ -30,6 +30,9 @@ Place = tuple[str, str, str, str, str | None, int]
 Move = tuple[Place | None, Place | None]
 """The places of a job before and after a change."""
 
+Outcome = tuple[str | None, bytes | None, str | None]
+"""The state of a job, its result, and its last error."""
+
 READY, RUNNING, SLEEPING, WAITING = "ready", "running", "sleeping", "waiting"
 DONE, DEAD, CANCELLED = FINISHED = "done", "dead", "cancelled"
 STATES = (READY, RUNNING, SLEEPING, WAITING, *FINISHED)
@@ -84,6 +87,8 @@ class StoredJob:
         self.due: float | None = None
         self.timers: list[int] = []
         """The calls of `call_later` and `call_when_lost` that belong to the present state."""
+        self.waiters: dict[Any, int] = {}
+        """The calls of `Jobs.wait`, each with its timer."""
 
     @concoord.internal
     def start(self, queue: Any, number: int, delay: float, fields: dict[str, Any]) -> Move | None:
@@ -225,8 +230,16 @@ class StoredJob:
         return self._place(), None
 
     @concoord.internal
+    def wait(self, command: Any, seconds: float) -> Outcome | None:
+        """Return the outcome of a finished job. Otherwise end that call with it later."""
+        if self.state in FINISHED:
+            return self.outcome()
+        self.waiters[command] = concoord.call_later(seconds, "_end_wait", command)
+        return None
+
+    @concoord.internal
     @concoord.readonly
-    def outcome(self) -> tuple[str | None, bytes | None, str | None]:
+    def outcome(self) -> Outcome:
         """Return the state, the result and the last error."""
         return self.state, self.result, self._last_error()
 
@@ -272,6 +285,11 @@ class StoredJob:
         concoord.remove_self()
         self._report((self._place(), None))
 
+    @concoord.atomic
+    def _end_wait(self, command: Any) -> None:
+        del self.waiters[command]
+        self.queue.end_waits([command], self.outcome())
+
     def _report(self, move: Move, outcome: str | None = None) -> None:
         self.queue.moved(move, outcome)
 
@@ -295,6 +313,10 @@ class StoredJob:
             self.order = "{worker}\t{token}".format_map(self.attempts[-1])
         else:
             self.order = f"{(1 << 48) - round(self.changed * 1000):012x}"  # the newest first
+        if state in FINISHED and self.waiters:
+            self.queue.end_waits(list(self.waiters), self.outcome())
+            while self.waiters:
+                concoord.cancel_later(self.waiters.popitem()[1])
         return before, self._place()
 
     def _place(self) -> Place | None:

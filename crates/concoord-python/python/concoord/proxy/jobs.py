@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from concoord._client.proxy import Proxy
@@ -41,11 +40,9 @@ class Handle(Generic[R]):
 
     def result(self, timeout: float | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
-        deadline = tasks.Deadline(self.id, timeout)
-        while (outcome := self._call("outcome"))[0] not in FINISHED:
-            seconds = deadline.remaining(outcome[0])
-            if not self._call("wait", seconds):
-                time.sleep(min(seconds, tasks.POLL_SECONDS))
+        deadline, outcome = tasks.Deadline(self.id, timeout), self._call("outcome")
+        while outcome[0] not in FINISHED:
+            outcome = self._call("wait", deadline.remaining(outcome[0]))
         result: R = tasks.result_of(self.id, *outcome)
         return result
 
