@@ -1,6 +1,6 @@
 """The index of a job queue: a sorted set of texts, as a B+ tree whose pages are objects.
 
-The root is an attribute of the queue, so a small queue has no other page. A change touches one page
+The root is an attribute of the queue, so a small index has no other page. A change touches one page
 on each level. Full pages are split, and empty ones are removed.
 """
 
@@ -28,6 +28,14 @@ class JobPage:
         """In a leaf, the entries. Otherwise `keys[i]` is the least text of `children[i + 1]`."""
         self.children: list[str] = []
         """The names of the pages below."""
+
+    def __getstate__(self) -> tuple[str, str]:
+        """Join the texts. Each call pickles the pages that it changes, and the roots."""
+        return "\n".join(self.keys), "\n".join(self.children)
+
+    def __setstate__(self, state: tuple[str, str]) -> None:
+        """Split them again."""
+        self.keys, self.children = (text.splitlines() for text in state)
 
     @concoord.internal
     def fill(self, keys: list[str], children: list[str]) -> None:

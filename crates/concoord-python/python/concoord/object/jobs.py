@@ -1,6 +1,6 @@
 """A queue of jobs that outlive their workers. `concoord.proxy.jobs.Jobs` is its proxy.
 
-Each job is an object of its own. The queue has only counters, the idle workers, and the root of
+Each job is an object of its own. The queue has only counters, the idle workers, and the roots of
 an index. So its size does not depend on the number of jobs. The index has these entries, whose
 fields are separated by tabs:
 
@@ -10,7 +10,9 @@ fields are separated by tabs:
     STATE    TIME                                         TASK  ID    any other state
     slot     TASK  KEY  ID                                            a next or running job of a key
 
-So `take` reads only jobs that it may take, however many a limit or an unknown task holds back.
+So `take` reads only jobs that it may take, however many a limit or an unknown task holds back. The
+entries of STATE have a tree of their own, so a million jobs that sleep or have finished add no
+level to that of the others.
 
 A `take` that waits is never given a job. It is told to call again, so a worker that has died
 meanwhile costs no job an attempt. If it does not call soon, the other workers are told.
@@ -73,7 +75,7 @@ class Jobs:
     def __init__(self) -> None:
         """Create an empty queue."""
         self.keep: float = KEEP_SECONDS
-        self.root = JobPage()
+        self.active, self.resting = JobPage(), JobPage()
         self.insertions = 0
         self.tasks: dict[str, dict[str, int]] = {}
         """For each task, the number of its jobs in each state."""
@@ -175,7 +177,7 @@ class Jobs:
         start = "" if after is None else after + "\0"
         budget = limit if task is None else COUNT_MAX
         for each in sorted(STATES) if state is None else [state]:
-            for entry in self.root.scan(f"{each}\t", budget, start):
+            for entry in self._root(each).scan(f"{each}\t", budget, start):
                 budget -= 1
                 if task in (None, entry.split("\t")[-2]):
                     found.append(_job(_id(entry)).summary())
@@ -290,7 +292,7 @@ class Jobs:
         """For workers: make their jobs ready again, except those with these tokens. Count them."""
         check_name("the name of a worker", worker)
         count, tokens = 0, set(kept or ())
-        for entry in self.root.scan(f"{RUNNING}\t{worker}\t", 2 * COUNT_MAX):
+        for entry in self.active.scan(f"{RUNNING}\t{worker}\t", 2 * COUNT_MAX):
             token = int(entry.split("\t")[2])
             if token not in tokens and (job := _held(_id(entry), token)):
                 count += self._move(job.hand_back())
@@ -327,11 +329,11 @@ class Jobs:
 
     def _leave(self, place: Place, *, keeps_slot: bool) -> None:
         state, _, task, id, key, _ = place
-        is_listed = discard_at_root(self.root, _entry(place))
-        if is_listed or (state == READY and discard_at_root(self.root, _blocked_entry(place))):
+        is_listed = discard_at_root(self._root(state), _entry(place))
+        if is_listed or (state == READY and discard_at_root(self.active, _blocked_entry(place))):
             self._count(task, state, -1)
         if key is not None and is_listed and state in (READY, RUNNING) and not keeps_slot:
-            discard_at_root(self.root, f"slot\t{task}\t{key}\t{id}")
+            discard_at_root(self.active, f"slot\t{task}\t{key}\t{id}")
             self._unblock(task, key)
         if state == RUNNING:
             self._offer(task)
@@ -351,25 +353,28 @@ class Jobs:
     def _take_slot(self, place: Place) -> bool:
         _, _, task, id, key, per_key = place
         slots = f"slot\t{task}\t{key}\t"
-        is_free = len(self.root.scan(slots, per_key)) < per_key
+        is_free = len(self.active.scan(slots, per_key)) < per_key
         if is_free:
             self._insert(slots + id)
         return is_free
 
     def _unblock(self, task: str, key: str) -> None:
         """Give the free slots of a key to its first jobs. Their limits may differ."""
-        while entries := self.root.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
+        while entries := self.active.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
             *_, order, per_key, _, id = entries[0].split("\t")
             place = READY, order, task, id, key, int(per_key)
             if not self._take_slot(place):
                 return
-            discard_at_root(self.root, entries[0])
+            discard_at_root(self.active, entries[0])
             self._insert(_entry(place))
             self._offer(task)
 
+    def _root(self, entry: str) -> JobPage:
+        return self.active if entry.startswith((READY, RUNNING, "slot")) else self.resting
+
     def _insert(self, entry: str) -> None:
         self.insertions += 1
-        add_at_root(self.root, entry, _name_of(str(self.insertions)))
+        add_at_root(self._root(entry), entry, _name_of(str(self.insertions)))
 
     def _count(self, task: str, state: str, change: int) -> None:
         counts = self.tasks.setdefault(task, {})
@@ -388,7 +393,7 @@ class Jobs:
     def _next(self, task: str, count: int) -> list[str]:
         if not count or READY not in self.tasks[task]:
             return []
-        return self.root.scan(f"{READY}\tnext\t{task}\t", count)
+        return self.active.scan(f"{READY}\tnext\t{task}\t", count)
 
     def _offer(self, task: str) -> None:
         """Wake the first worker that may take a job of this task."""
