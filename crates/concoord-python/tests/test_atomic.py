@@ -524,3 +524,21 @@ def test_undo_restores_timers_and_what_they_share_with_their_object(shares_items
     keeper.add("kept")
     objects.advance(1)
     assert keeper.add("last") == [seen]
+
+
+class Broken:
+    def touch(self) -> None:
+        pass
+
+    def __concoord_removing__(self) -> None:
+        concoord.emit("going")
+        raise LookupError
+
+
+def test_hook_that_fails_does_not_keep_its_object() -> None:
+    objects = LocalObjects(Broken)
+    assert not objects.remove(Broken)
+    objects.get(Broken).touch()
+    with pytest.raises(LookupError):
+        objects.remove(Broken)
+    assert objects.names(Broken) == objects.emitted(Broken) == []

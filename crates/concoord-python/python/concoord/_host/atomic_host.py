@@ -142,7 +142,7 @@ class AtomicHost(FencingHost):
             return super()._create_and_call(key, method, *args, **kwargs)
         except BaseException as error:
             if _is_failure(error) and mark in self._tentative:
-                self.remove(*key)
+                self._remove(*key)
             raise
         finally:
             self._tentative.discard(mark)
@@ -327,7 +327,7 @@ class AtomicHost(FencingHost):
             else:
                 if key in self._removed and key != caller and key not in self._callers:
                     self._removed.remove(key)
-                    self.remove(*key)
+                    self._remove(*key)
                 self._resume(caller, step)
 
     def _check_call(self, key: Key, method: str) -> None:
@@ -398,7 +398,7 @@ class AtomicHost(FencingHost):
             self._resume(key, step)
             self._save(key)
             Notes.add_removal(key)
-            return self.remove(*key)
+            return self._remove(*key)
         finally:
             self._resume(caller, step)
 

@@ -37,6 +37,9 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
 
+REMOVING_HOOK = "__concoord_removing__"
+"""The method that runs before a client removes its object. It may raise `RefusedError`."""
+
 GUARDS_HOOK = "__concoord_guards__"
 """The method that says whether a fencing token of its object is still valid. It only reads."""
 

@@ -208,13 +208,16 @@ class Host(abc.ABC):
                 Notes.end(error.returnvalue, False)
         except BaseException as error:
             Notes.end(error, True)
-            # Includes SystemExit, since the process also hosts other objects.
-            where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
-            sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
             self.outbox.end_call(False)
-            self.on_failure(error)
+            self._report_failure(key, instance, method, error)
         else:
             self.outbox.end_call(True)
+
+    def _report_failure(self, key: Key, instance: Any, method: str, error: BaseException) -> None:
+        # Includes SystemExit, since the process also hosts other objects.
+        where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
+        sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
+        self.on_failure(error)
 
 
 def removed_error(name: str) -> Exception:

@@ -95,7 +95,7 @@ class LocalObjects:
             return self._host.exists(*self._key(cls, name))
 
     def remove(self, cls: type, name: str = "") -> bool:
-        """Remove an object with its timers. Return whether it existed."""
+        """Remove an object with its timers, as a client does. Return whether it existed."""
         return cast("bool", self._call(self._key(cls, name), None, REMOVE))
 
     def emitted(self, cls: type, name: str = "") -> list[Any]:
@@ -193,7 +193,9 @@ class LocalObjects:
                 message = f"{class_name} {name!r} is no longer held with fencing token {token}"
                 raise FenceError(message)
             if method == REMOVE:
-                return host.remove(*key)
+                existed = host.remove(*key)
+                self._raise_failure()
+                return existed
             function = (host.creator if method == CREATE else host.method)(*key, method)
             if function is None:
                 message = f"{key[0]} has no public method '{method}'"

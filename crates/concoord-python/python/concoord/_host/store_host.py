@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._concoord import Notes
 from concoord._host import determinism, inspection
 from concoord._host import waits as _waits
-from concoord._host.classes import LOST_HOOK
+from concoord._host.classes import LOST_HOOK, REMOVING_HOOK
 from concoord._host.due_objects import DueObjects
 from concoord._host.export import Export
 from concoord._host.host import Host, removed_error
@@ -33,7 +33,7 @@ from concoord._host.strikes import Strikes
 from concoord._interface import INIT
 from concoord._json.results import plain_outcome
 from concoord._models.effort import call_budget
-from concoord.exception import BlockingReturn, UnblockingReturn
+from concoord.exception import BlockingReturn, RefusedError, UnblockingReturn
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
@@ -294,7 +294,23 @@ class StoreHost(Host):
         return False
 
     def remove(self, class_name: str, name: str) -> bool:
-        """Remove an object. Return whether it existed."""
+        """Remove an object for a client. Return whether it existed."""
+        key = class_name, name
+        if class_name in self._classes and hasattr(self._classes[class_name].cls, REMOVING_HOOK):
+            instance, emitted = self._peek(key), len(self.outbox)
+            try:
+                if instance is not None:
+                    self._resume(key, _waits.current().step)
+                    getattr(instance, REMOVING_HOOK)()
+            except RefusedError:
+                raise
+            except BaseException as error:
+                # A broken object must not be able to stay for ever.
+                del self.outbox[emitted:]
+                self._report_failure(key, instance, REMOVING_HOOK, error)
+        return self._remove(*key)
+
+    def _remove(self, class_name: str, name: str) -> bool:
         return self.exists(class_name, name) and super().remove(class_name, name)
 
     def remove_class(self, class_name: str) -> None:
@@ -490,7 +506,7 @@ class StoreHost(Host):
 
     def _finish_removals(self) -> None:
         while self._removed:
-            self.remove(*self._removed.pop())
+            self._remove(*self._removed.pop())
 
     def _objects_of(self, class_name: str, prefix: bytes) -> list[Key]:
         """Return the objects of the first keys with that prefix in the index of sessions.

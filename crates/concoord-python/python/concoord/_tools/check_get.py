@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from typing import TYPE_CHECKING
 
-from concoord._host.classes import CANCELLED_HOOK, LOST_HOOK
+from concoord._host.classes import CANCELLED_HOOK, LOST_HOOK, REMOVING_HOOK
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -32,7 +32,7 @@ class Gets:
 
     def failing(self) -> Iterator[tuple[ast.AST, str]]:
         """Yield the uses in plain methods that a timer or hook runs, each with its problem."""
-        for start in sorted({LOST_HOOK, CANCELLED_HOOK, *self._timers()}):
+        for start in sorted({LOST_HOOK, CANCELLED_HOOK, REMOVING_HOOK, *self._timers()}):
             for name in self._reached([start], only_self=True):
                 problem = f"concoord.get fails when a timer or hook runs {start}: it is not atomic"
                 yield from ((node, problem) for node in self._uses(name))
