@@ -281,6 +281,24 @@ def test_waiting_client_gets_the_result_of_a_job_that_is_deleted_at_once(cluster
         assert result.result() == 7
 
 
+def test_removed_job_frees_its_key_and_its_clients(cluster, jobs):
+    first, second = (jobs.start("task", key="key") for _ in range(2))
+    jobs._call("take", "worker", {"task": vars(Policy())}, 1)
+    with pytest.raises(RefusedError, match="the queue still has jobs"):
+        concoord.remove(jobs)
+    name = f"{jobs._client.name}/{first.id}"
+    stored = concoord.connect(cluster.address, cls="concoord.object.storedjob.StoredJob", name=name)
+    with stored, ThreadPoolExecutor(1) as pool:
+        result = pool.submit(first.result, 30)
+        until(lambda: parked(cluster, jobs))
+        assert concoord.remove(stored)
+        with pytest.raises(NoSuchJobError, match="was removed"):
+            result.result()
+    jobs.task(name="task", concurrency=1)(lambda job: 2)
+    with jobs.worker():
+        assert second.result(30) == 2
+
+
 def test_unknown_task_waits_for_a_worker_that_knows_it(cluster, jobs):
     known = jobs.task(name="known")(lambda job: 1)
     with jobs.worker(), Jobs(cluster.address, name=known.queue) as newer:

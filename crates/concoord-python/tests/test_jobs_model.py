@@ -10,7 +10,7 @@ import pytest
 
 import concoord
 from concoord import Caller, decode, encode
-from concoord.exception import NoSuchJobError, QuotaError, TooLargeError
+from concoord.exception import NoSuchJobError, QuotaError, RefusedError, TooLargeError
 from concoord.object import jobpage
 from concoord.object.jobpage import JobPage
 from concoord.object.jobs import Jobs
@@ -195,6 +195,11 @@ class World:
                 if is_awaited:
                     job.resume(encode(self.count))
 
+    def remove(self):
+        name = f"job {self.rng.randrange(80)}"
+        existed = self.jobs.pop(name, None) is not None
+        assert self.objects.remove(StoredJob, f"q/{name}") == existed
+
     def advance(self):
         seconds = self.rng.randint(1, 4)
         self.objects.advance(seconds)
@@ -232,17 +237,21 @@ def test_queue_behaves_like_its_model(seed, monkeypatch):
     monkeypatch.setattr(jobpage, "KEYS_MAX", 3 + seed % 3)
     world = World(seed)
     weights = {"start": 5, "take": 4, "report": 9, "manage": 4, "advance": 2}
-    weights.update(crash=1, hand_back=1)
+    weights.update(crash=1, hand_back=1, remove=1)
     for count, action in enumerate(world.rng.choices(list(weights), list(weights.values()), k=700)):
         getattr(world, action)()
         if count % 25 == 0:
             world.check()
     assert len(world.objects.names(JobPage)) > 10
+    for cls, name in (Jobs, "q"), (JobPage, world.objects.names(JobPage)[0]):
+        with pytest.raises(RefusedError):
+            world.objects.remove(cls, name)
     for name in world.jobs:
         world.queue.cancel(name)
         world.queue.delete(name)
     assert world.objects.names(StoredJob) == world.objects.names(JobPage) == []
     assert world.queue.counts()["tasks"] == {}
+    assert world.objects.remove(Jobs, "q")
 
 
 @pytest.fixture
@@ -261,6 +270,10 @@ class Shop:
         if is_refused:
             raise LookupError(item)
         return started
+
+    @concoord.atomic
+    def vandalize(self, job):
+        concoord.remove(concoord.get(StoredJob, job))
 
 
 def test_atomic_method_starts_a_job_only_if_it_succeeds(objects):
@@ -348,15 +361,12 @@ def test_queue_reaches_no_job_of_another(objects):
         objects.get(Jobs, "a/b").moved((None, None), None)
 
 
-def test_removed_objects_block_no_other_job(objects):
+def test_job_that_another_class_has_removed_blocks_no_other_job(objects):
     queue = objects.get(Jobs, "q")
-    for name in "abc":
-        queue.start("task", id=name, delay=5 * (name == "c"))
-    objects.remove(StoredJob, "q/a")
+    for name in "ab":
+        queue.start("task", id=name)
+    objects.get(Shop).vandalize("q/a")
     assert [it["id"] for it in take(queue) + take(queue)] == ["b"]
-    objects.remove(Jobs, "q")
-    objects.advance(5)
-    assert take(queue)[0]["id"] == "c"
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import bisect
 import itertools
 
 import concoord
-from concoord.exception import QuotaError
+from concoord.exception import QuotaError, RefusedError
 
 KEYS_MAX = 256
 """A page with more keys is split. Three levels then hold at least two million entries."""
@@ -36,6 +36,11 @@ class JobPage:
     def __setstate__(self, state: tuple[str, str]) -> None:
         """Split them again."""
         self.keys, self.children = (text.splitlines() for text in state)
+
+    def __concoord_removing__(self) -> None:
+        """Stay. No worker would find the jobs of this page again."""
+        message = "a page is part of a queue, and is removed with its last job"
+        raise RefusedError(message)
 
     @concoord.internal
     def fill(self, keys: list[str], children: list[str]) -> None:

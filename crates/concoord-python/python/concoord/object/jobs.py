@@ -26,7 +26,7 @@ import uuid
 from typing import Any
 
 import concoord
-from concoord.exception import BlockingReturn, NoSuchJobError, QuotaError
+from concoord.exception import BlockingReturn, NoSuchJobError, QuotaError, RefusedError
 from concoord.object.jobpage import JobPage, add_at_root, discard_at_root
 from concoord.object.storedjob import (
     CANCELLED,
@@ -313,6 +313,15 @@ class Jobs:
         """Forget a `take` that no longer waits."""
         if command in self.takers:
             self._end_take(command)
+
+    def __concoord_removing__(self) -> None:
+        """Stay while there are jobs. No worker would find them again."""
+        if self.tasks:
+            message = (
+                "the queue still has jobs: first delete them, or remove the objects of StoredJob "
+                f"whose names begin with {_name_of('')!r}"
+            )
+            raise RefusedError(message)
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
         """Update the index and the counters, and wake calls. Return whether there is a move."""

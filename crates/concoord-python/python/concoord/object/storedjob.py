@@ -19,7 +19,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import concoord
-from concoord.exception import TooLargeError
+from concoord.exception import NoSuchJobError, TooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -106,7 +106,7 @@ class StoredJob:
     def begin(self, worker: str, policy: dict[str, Any]) -> tuple[Move, dict[str, Any]] | None:
         """Give a ready job to the caller. Return also what its worker needs."""
         if self.state != READY:
-            # An operator has removed the object.
+            # A method of another class has removed the object.
             if self.state is None:
                 concoord.remove_self()
             return None
@@ -265,6 +265,14 @@ class StoredJob:
             "steps": [{"name": name, **it, "result": _preview(it["result"])} for name, it in steps],
             "attempts": self.attempts,
         }
+
+    @concoord.atomic
+    def __concoord_removing__(self) -> None:
+        """Leave the queue, in any state."""
+        if self.state is not None:
+            error = NoSuchJobError(f"the job {self.id!r} was removed")
+            self.queue.end_waits(list(self.waiters), error)
+            self._report((self._place(), None))
 
     @concoord.atomic
     def _wake(self) -> None:
