@@ -203,6 +203,12 @@ def test_mistakes_in_a_start_are_found_without_a_call():
         jobs.task(max_attempts=0)(lambda job: None)
 
 
+def test_task_gets_arguments_that_are_named_like_options(jobs):
+    task = jobs.task(lambda job, *, id: (job.id, id))  # noqa: A006 - the case under test
+    with jobs.worker():
+        assert task.start_with(id="job")(id=7).result(30) == ("job", 7)
+
+
 def test_hanging_thread_loses_its_job_and_its_place(jobs):
     is_released, steps = threading.Event(), []
 

@@ -74,7 +74,7 @@ def test_checker_finds_the_marked_mistakes_and_nothing_else(folder, checker, col
         for number, line in enumerate((folder / file).read_text().splitlines(), 1)
         if (codes := re.search(r"  # (\S+) (\S+)$", line))
     }
-    assert len(expected) == 28
+    assert len(expected) == 29
     reports = checker(folder)
     assert {place: errors for place, errors in reports.items() if place not in expected} == {}
     missed = [place for place, code in expected.items() if code not in reports.get(place, {})]

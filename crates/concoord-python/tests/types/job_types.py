@@ -44,6 +44,8 @@ def with_threads() -> None:
     assert_type(invoice.start("bob", id="17").result(), str)
     assert_type(invoice.handle("17").result(), str)
     assert_type(unannotated.start(id="17").result(), int)
+    assert_type(invoice.start_with(id="17")("bob", copies=2), Handle[str])
+    invoice.start_with(id="17")("bob", copies="2")  # arg-type ArgumentType
     invoice.start(7)  # call-overload ArgumentType
     invoice.start(7, id="17")  # call-overload ArgumentType
     invoice.start(id="17")  # call-overload CallIssue
@@ -54,4 +56,5 @@ def with_threads() -> None:
 async def with_asyncio() -> None:
     handle = await crawl.start("url", id="17")
     assert_type(await handle.result(), bytes)
+    assert_type(await crawl.start_with(delay=1)(url="url"), aio.Handle[bytes])
     handle.cancel()  # unused-coroutine UnusedCoroutine

@@ -15,7 +15,7 @@ from concoord.object.jobs import COUNT_MAX, WAIT_SECONDS_MAX, check_concurrency
 from concoord.object.storedjob import CANCELLED, DEAD, check_name, check_number, check_policy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from typing_extensions import TypeVarTuple, Unpack
 
@@ -94,13 +94,17 @@ class BaseTask:
             raise TypeError(message) from None
 
     def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Check the arguments here, where the mistake is made, and start the job."""
+        """Start a job with the options that are among `kwargs`."""
         options = {it: kwargs.pop(it) for it in StartOptions.__annotations__ if it in kwargs}
         given = self._parameters.bind_partial(None, *args, **kwargs).arguments
         for name in options:
             if name in self._parameters.parameters and name not in given:
-                message = f"{name}= is an option of start: pass the {name} of the task by position"
+                message = f"{name}= is an option of start: pass it to the task with start_with"
                 raise TypeError(message)
+        return self._start_with(options, *args, **kwargs)
+
+    def _start_with(self, options: Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Check the arguments here, where the mistake is made, and start the job."""
         self._parameters.bind(None, *args, **kwargs)
         return self._jobs.start(self.name, args, kwargs, per_key=self.per_key, **options)
 

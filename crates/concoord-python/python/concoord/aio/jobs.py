@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from concoord._client.aio import Proxy
@@ -103,6 +104,12 @@ class Task(tasks.BaseTask, Generic[P, R]):
     async def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
         """Start a job with these arguments. `id`, `delay`, `priority` and `key` are options."""
         return await self._start(args, kwargs)
+
+    def start_with(
+        self, **options: Unpack[StartOptions]
+    ) -> Callable[P, Coroutine[Any, Any, Handle[R]]]:
+        """Return a function that starts a job with these options, and the task's arguments."""
+        return functools.partial(self._start_with, options)
 
     def handle(self, id: str) -> Handle[R]:
         """Return the handle of a job of this task, without a call."""

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from concoord._client.proxy import Proxy
@@ -110,6 +111,13 @@ class Task(tasks.BaseTask, Generic[P, R]):
         - `key`: at most `per_key` jobs of the task with this key run at once.
         """
         return self._start(args, kwargs)
+
+    def start_with(self, **options: Unpack[StartOptions]) -> Callable[P, Handle[R]]:
+        """Return a function that starts a job with these options. All its arguments go to the task.
+
+        Unlike `start`, this lets type checkers accept keyword arguments together with options.
+        """
+        return functools.partial(self._start_with, options)
 
     def handle(self, id: str) -> Handle[R]:
         """Return the handle of a job of this task, without a call."""
