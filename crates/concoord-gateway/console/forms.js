@@ -1,46 +1,45 @@
 // A form for each method, made from the OpenAPI document.
 
-import { $, element, Problem, request, set, showList } from "./common.js";
+import { loadApi } from "./classes.js";
+import { element, show } from "./dom.js";
+import { poll, request } from "./gateway.js";
+import { tokenEvents } from "./token.js";
+import { value } from "./values.js";
+import { empty, Panel } from "./widgets.js";
 
 /** Browsers run the timers of hidden tabs only once a minute. */
 const SESSION_TTL = 90;
 const RENEW_MS = 10_000;
+/** `concoord dev` changes the methods whenever a file is saved. */
+const FORMS_LIFETIME_MS = 4000;
 
-let api;
 /** The id of the session that holds the console's locks, once a call has needed one. */
 let session = null;
 
-/** Loads the classes. Call it repeatedly, since an upgrade may change them. */
-export async function loadForms(defaultClass) {
-  const isFirst = !api;
-  api = await request("GET", "openapi.json");
-  const option = ({ name }) => element("option", {}, name);
-  showList($("#class"), api.tags, (tag) => tag.name, option, () => {});
-  if (isFirst) $("#class").value = nameOf(defaultClass) ?? api.tags[0].name;
-  showForms();
+/** Returns the forms for an object. `onCall` runs after each call. */
+export function methodsPanel(object, signal, onCall) {
+  const panel = new Panel("Methods");
+  let shown;
+  const refresh = async () => {
+    const api = await loadApi(signal, FORMS_LIFETIME_MS);
+    const tag = api.tags.find((it) => it["x-class"] === object.class || it.name === object.class);
+    const methods = Object.entries(api.paths)
+      .filter(([path, { post }]) => tag && post?.tags?.[0] === tag.name && !path.includes("/__"))
+      .map(([path, { post }]) => ({ path: path.replace("/v1/", ""), ...post }));
+    // A form keeps its inputs until an upgrade changes the methods.
+    const key = JSON.stringify([methods, api.components]);
+    if (key === shown) return;
+    shown = key;
+    const send = (path, body, cancelled) =>
+      call(path, object.name, body, AbortSignal.any([cancelled, signal])).finally(onCall);
+    const forms = methods.map((method) => createForm(method, api, send));
+    panel.show(tag ? element("div.methods", { key }, forms) : empty("The cluster has no such class."));
+  };
+  poll(signal, FORMS_LIFETIME_MS, refresh, (problem) => shown || panel.showProblem(problem));
+  return panel.node;
 }
 
-/** Returns the dotted names of the classes that are not built in. */
-export const ownClasses = () => (api?.tags ?? []).filter((tag) => tag["x-built-in"] === false).map((tag) => tag["x-class"]);
-
-/** Shows the forms of an object. */
-export function select(className, name) {
-  $("#class").value = nameOf(className);
-  $("#name").value = name;
-  showForms();
-  $("#methods summary")?.focus();
-}
-
-const nameOf = (className) => api?.tags.find((tag) => tag["x-class"] === className)?.name;
-
-function showForms() {
-  const methods = Object.entries(api.paths)
-    .filter(([path, { post }]) => post?.tags?.[0] === $("#class").value && !path.includes("/__"))
-    .map(([path, { post }]) => ({ path: path.replace("/v1/", ""), ...post }));
-  showList($("#methods"), methods, (method) => JSON.stringify(method), createForm, () => {});
-}
-
-function createForm({ path, description, requestBody }) {
+function createForm({ path, description, requestBody }, api, send) {
   const schema = requestBody.content["application/json"].schema;
   const isList = schema.type === "array";
   const parameters = Object.entries(isList ? { arguments: { description: "[1, 2]" } } : schema.properties);
@@ -48,47 +47,54 @@ function createForm({ path, description, requestBody }) {
     element("input", { name, placeholder: description, required: schema.required?.includes(name) ?? false }),
   );
   const output = element("output", {});
+  const report = (className, ...content) => show(Object.assign(output, { className }), content);
   const cancel = element("button", { type: "button", hidden: true }, "Cancel");
   const method = path.split("/").pop();
   const form = element(
     "form",
     {},
-    element("p.muted", {}, description.split("\n\n")[0]),
-    element("div.fields", {}, ...inputs.map((input) => element("label", {}, input.name, input))),
+    element("p.muted", {}, description.split("\n\n")[0].replace(/\s+/g, " ")),
+    inputs.map((input) => element("label", {}, input.name, input)),
     element("div.actions", {}, element("button", {}, `Call ${method}`), cancel),
     output,
   );
   form.onsubmit = async (event) => {
     event.preventDefault();
     if (!cancel.hidden) return;
-    const fields = inputs.flatMap(({ name, value }, at) =>
-      value ? [`${JSON.stringify(name)}: ${toJson(value, parameters[at][1])}`] : [],
+    const fields = inputs.flatMap(({ name, value: text }, at) =>
+      text ? [`${JSON.stringify(name)}: ${toJson(text, typesOf(parameters[at][1], api))}`] : [],
     );
     const controller = new AbortController();
     Object.assign(cancel, { hidden: false, onclick: () => controller.abort() });
-    set(output, "waiting…", "muted");
+    report("muted", "waiting…");
     try {
-      const { result } = await call(path, isList ? inputs[0].value : `{${fields}}`, controller.signal);
-      set(output, `→ ${JSON.stringify(result, null, 2)}`, "good");
+      const { result } = await send(path, isList ? inputs[0].value : `{${fields}}`, controller.signal);
+      report("", "→ ", value(result));
     } catch (error) {
-      set(output, controller.signal.aborted ? "cancelled; the call may have run" : error.message, "error");
+      report("bad", controller.signal.aborted ? "cancelled; the call may have run" : explain(error));
     }
     cancel.hidden = true;
   };
   const names = inputs.map((input) => input.name).join(", ");
-  return element("details", {}, element("summary", {}, `${method}(${names})`), form);
+  return element(
+    "details",
+    {},
+    element("summary", {}, element("code", {}, element("span.method", {}, method), `(${names})`)),
+    form,
+  );
 }
 
+const explain = ({ kind, message }) => (kind === "no-answer" ? `${message} The call may have run.` : message);
+
 /** Returns the JSON types that a schema allows. A decimal is better sent as a text. */
-function typesOf(schema) {
-  if (schema.$ref) return typesOf(api.components.schemas[schema.$ref.split("/").pop()]);
+function typesOf(schema, api) {
+  if (schema.$ref) return typesOf(api.components.schemas[schema.$ref.split("/").pop()], api);
   if (schema.format === "decimal") return ["string"];
-  return (schema.anyOf ?? schema.oneOf)?.flatMap(typesOf) ?? [schema.type].flat();
+  return (schema.anyOf ?? schema.oneOf)?.flatMap((it) => typesOf(it, api)) ?? [schema.type].flat();
 }
 
 /** An input is JSON, unless it is invalid or the parameter takes only texts. Then it is a text. */
-function toJson(text, schema) {
-  const types = typesOf(schema);
+function toJson(text, types) {
   try {
     if (JSON.parse(text) === null && types.includes("null")) return text;
     return types.every((type) => type === "string" || type === "null") ? JSON.stringify(text) : text;
@@ -97,20 +103,21 @@ function toJson(text, schema) {
   }
 }
 
-async function call(path, body, signal) {
+async function call(path, name, body, signal) {
   const headers = session ? { "Concoord-Session": session } : {};
   try {
-    return await request("POST", path, { query: { name: $("#name").value }, headers, body, signal });
+    return await request("POST", path, { query: { name }, headers, body, signal });
   } catch (error) {
-    if (error instanceof Problem && error.kind === "session-ended") session = null;
+    if (error.kind === "session-ended") session = null;
     if (error.kind !== "session-required") throw error;
     const settings = JSON.stringify({ ttl: SESSION_TTL, label: "console" });
     ({ session } = await request("POST", "sessions", { body: settings }));
-    return call(path, body, signal);
+    return call(path, name, body, signal);
   }
 }
 
-$("#class").onchange = showForms;
+// A session belongs to one token.
+tokenEvents.addEventListener("change", () => (session = null));
 // If the session has ended, the next call reports that.
 setInterval(() => session && request("PUT", `sessions/${session}`).catch(() => {}), RENEW_MS);
 addEventListener("pagehide", () => session && request("DELETE", `sessions/${session}`, { keepalive: true }));

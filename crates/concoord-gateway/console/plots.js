@@ -1,6 +1,7 @@
 // The plots of calls per second and latency, from the histograms of all members.
 
-import { $, element, number, set } from "./common.js";
+import { $, element, show } from "./dom.js";
+import { number } from "./format.js";
 
 const WINDOW_MS = 60_000;
 
@@ -30,10 +31,10 @@ export function plot(members) {
   if (buckets.length) samples.push({ at: now, rate, median, p99 });
 
   draw($("#rate"), ["rate"], number, 10, now);
-  set($("#rate strong"), number(rate));
+  show($("#rate strong"), number(rate));
   draw($("#latency"), ["median", "p99"], milliseconds, 1000, now);
   const summary = `— median ${milliseconds(median)} ┄ p99 ${milliseconds(p99)}`;
-  set($("#latency strong"), median === null ? "no calls" : summary);
+  show($("#latency strong"), median === null ? "no calls" : summary);
 }
 
 const milliseconds = (us) => `${Number((us / 1000).toPrecision(2))} ms`;
@@ -55,7 +56,7 @@ function draw(figure, series, format, least, now) {
   const greatest = Math.max(least, ...samples.flatMap((sample) => series.map((name) => sample[name])));
   const unit = 10 ** Math.floor(Math.log10(greatest));
   const top = unit * [1, 2, 5, 10].find((factor) => factor * unit >= greatest);
-  set(figure.querySelector(".axis"), format(top));
+  show(figure.querySelector(".axis"), format(top));
   figure.querySelectorAll("path").forEach((path, at) => {
     // A second without calls has no latency, and interrupts the line.
     let command = "M";

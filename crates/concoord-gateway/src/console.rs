@@ -10,13 +10,34 @@ macro_rules! files {
 
 /// The name and the content of each file.
 const FILES: &[(&str, &str)] = files![
-    "common.js",
+    "addresses.js",
+    "classes.js",
     "console.css",
     "console.js",
+    "dom.js",
+    "feed.js",
+    "format.js",
     "forms.js",
+    "gateway.js",
+    "history.js",
     "icon.svg",
     "index.html",
+    "job.js",
+    "members.js",
+    "object.js",
+    "overview.js",
+    "parties.js",
     "plots.js",
+    "queues.js",
+    "quotas.js",
+    "records.js",
+    "search.js",
+    "table.js",
+    "timeline.js",
+    "token.js",
+    "tree.js",
+    "values.js",
+    "widgets.js",
 ];
 
 /// Returns the file at the path of a request.

@@ -67,12 +67,12 @@ class Api:
 class Dev(Api):
     """`concoord dev` in a folder, which also has its temporary files and its log."""
 
-    def __init__(self, folder: Path, *words: str) -> None:
+    def __init__(self, folder: Path, *words: str, program: list[str] = CONCOORD) -> None:
         self.folder = folder
         (folder / "tmp").mkdir()
         with (folder / "log").open("w") as log:
             self.process = subprocess.Popen(
-                [*CONCOORD, "dev", *words],
+                [*program, "dev", *words],
                 cwd=folder,
                 env={**os.environ, "TMPDIR": str(folder / "tmp")},
                 stdout=subprocess.PIPE,

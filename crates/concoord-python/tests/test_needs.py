@@ -13,7 +13,7 @@ from needs import SKIPPED_VARIABLE, require
 # One test for each program, and for each helper that calls `require`.
 TESTS = {
     "test_access.py::test_user_who_takes_the_name_of_the_socket_gets_no_data": "sudo, tcpdump, dig",
-    "test_console.py::test_console_asks_for_a_token_and_shows_names_as_text": "chromium",
+    "test_console.py::test_console_shows_holder_waiter_load_and_lag": "chromium",
     "test_deploy.py::test_rebuilt_replicas_found_no_cluster": "ip, nft",
     "test_dev.py::test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured": (
         "promtool"

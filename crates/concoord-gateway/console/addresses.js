@@ -1,0 +1,37 @@
+// The address of each page, as in `#/object?class=bank.Account&name=alice`.
+//
+// It is in the fragment, so it works under any path of a reverse proxy.
+
+import { element } from "./dom.js";
+import { link } from "./widgets.js";
+
+/** Returns the address of a page. Parameters without a value are left out. */
+export function address(page, parameters = {}) {
+  const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== null);
+  return `#/${page}${given.length ? "?" : ""}${new URLSearchParams(given)}`;
+}
+
+/** Returns the present page and its parameters. */
+export function here() {
+  const [, page, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)/s);
+  return { page, parameters: Object.fromEntries(new URLSearchParams(query)) };
+}
+
+/** Returns the present address with other values of some parameters. */
+export const changed = (parameters) => address(here().page, { ...here().parameters, ...parameters });
+
+export const shortName = (className) => className.split(".").pop();
+
+export const nameOf = (name) => (name === "" ? element("em", {}, "no name") : element("span.verbatim", {}, name));
+
+export const classLink = (className) =>
+  element("a", { href: address("objects", { class: className }), title: className }, shortName(className));
+
+export const objectLink = (object) =>
+  link(address("object", { class: object.class, name: object.name }), nameOf(object.name));
+
+/** Returns the class and the name of an object, with a link to it. */
+export const fullObjectLink = (object) => [
+  element("span.muted", {}, `${shortName(object.class)} `),
+  objectLink(object),
+];

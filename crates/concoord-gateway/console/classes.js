@@ -1,0 +1,76 @@
+// The classes of the cluster: their list with counts beside each page, and their methods.
+
+import { address, here } from "./addresses.js";
+import { $, element, show } from "./dom.js";
+import { number } from "./format.js";
+import { poll, read } from "./gateway.js";
+
+/** The replicas log each request for counts that they deny. */
+const DENIED_LIFETIME_MS = 60_000;
+
+let classes = [];
+let api;
+
+/** Returns the class with that dotted or short name, as `/v1/classes` describes it. */
+export const findClass = (name) => classes.find((it) => it.class === name || it.short_name === name);
+
+/** Has the event "change" after each refresh. */
+export const classEvents = new EventTarget();
+
+export const classesLoaded = new Promise((resolve) => classEvents.addEventListener("change", resolve, { once: true }));
+
+export function followClasses(signal) {
+  let nextAt = 0;
+  const refresh = async () => {
+    if (performance.now() < nextAt) return;
+    classes = await read("classes", {}, signal);
+    if (classes[0].objects === null) nextAt = performance.now() + DENIED_LIFETIME_MS;
+    showClasses();
+    classEvents.dispatchEvent(new Event("change"));
+  };
+  // The badge reports an outage.
+  poll(signal, 2000, refresh, () => {});
+}
+
+export function showClasses() {
+  const selected = findClass(here().parameters.class);
+  const item = (it) => {
+    const properties = {
+      href: address("objects", { class: it.class }),
+      title: it.class,
+      ariaCurrent: it === selected ? "page" : null,
+    };
+    const objects = it.objects !== null && element("span.count", {}, number(it.objects));
+    return element("li", { key: it.class }, element("a", properties, element("span", {}, it.short_name), " ", objects));
+  };
+  // The classes that come with ConCoord are folded away while they have no objects.
+  const isUsed = (it) => !it.class.startsWith("concoord.") || it.objects > 0 || it === selected;
+  const others = classes.filter((it) => !isUsed(it));
+  const summary = element("summary", {}, `${others.length} more`);
+  show(
+    $("#classes"),
+    element("ul", {}, classes.filter(isUsed).map(item)),
+    others.length > 0 && element("details", {}, summary, element("ul", {}, others.map(item))),
+  );
+}
+
+/** Returns the OpenAPI document. An upgrade may change it, so it is read again after its lifetime. */
+export async function loadApi(signal, lifetimeMs) {
+  if (!api || performance.now() - api.at > lifetimeMs) {
+    api = { ...(await read("openapi.json", {}, signal)), at: performance.now() };
+  }
+  return api;
+}
+
+const operationOf = (className, method) => api?.paths[`/v1/call/${findClass(className)?.short_name}/${method}`]?.post;
+
+/** Returns the names of a method's parameters, as far as they are known. */
+export function parametersOf(className, method) {
+  return Object.keys(operationOf(className, method)?.requestBody.content["application/json"].schema.properties ?? {});
+}
+
+/** Whether a method of a built-in class acquires something. */
+export function returnsFencingToken(className, method) {
+  const reply = operationOf(className, method)?.responses[200].content["application/json"].schema;
+  return findClass(className)?.built_in && reply?.properties.result.description?.startsWith("The fencing token");
+}

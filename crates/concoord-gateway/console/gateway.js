@@ -1,0 +1,92 @@
+// Requests to the gateway.
+
+import { dropToken, token } from "./token.js";
+
+/** A browser opens six connections to a host. The others are left for the health and for calls. */
+const READS_MAX = 4;
+const READ_TIMEOUT_MS = 10_000;
+
+let reads = 0;
+const waitingReads = [];
+
+/** An error of the gateway (RFC 9457), or the lack of an answer. */
+export class Problem extends Error {
+  constructor({ type = "no-answer", detail = "The gateway does not answer.", exception }) {
+    super(detail);
+    this.kind = type.split(":").pop();
+    this.exception = exception;
+    this.isOutage = ["no-answer", "unavailable", "unknown-outcome"].includes(this.kind);
+  }
+}
+
+/** Sends a request with the token. Returns the JSON of the reply, or throws a Problem. */
+export async function request(method, path, { query = {}, headers = {}, ...options } = {}) {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
+  const sent = token();
+  let response, json;
+  try {
+    const authorized = { method, headers: { Authorization: `Bearer ${sent}`, ...headers }, ...options };
+    response = await fetch(`v1/${path}?${new URLSearchParams(given)}`, authorized);
+    json = JSON.parse(await response.text(), keepLargeIntegers);
+  } catch {
+    throw new Problem({});
+  }
+  if (response.ok) return json;
+  const problem = new Problem(json);
+  if (problem.kind === "invalid-token" && sent === token()) dropToken(problem.message);
+  throw problem;
+}
+
+/** JavaScript would round integers beyond 53 bits. */
+function keepLargeIntegers(_, value, context) {
+  const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
+  return isRounded && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
+}
+
+/** Sends a GET request, as soon as few others are open. */
+export async function read(path, query, signal) {
+  while (reads >= READS_MAX) await new Promise((resume) => waitingReads.push(resume));
+  reads += 1;
+  try {
+    return await request("GET", path, {
+      query,
+      signal: AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]),
+    });
+  } finally {
+    reads -= 1;
+    waitingReads.shift()?.();
+  }
+}
+
+/** Returns a handler for `catch` that turns problems of these kinds into null. */
+export const nullFor =
+  (...kinds) =>
+  (problem) => {
+    if (!kinds.includes(problem.kind)) throw problem;
+    return null;
+  };
+
+/**
+ * Runs `refresh` again and again while the tab is visible, until the signal aborts. It also ends if
+ * the token lacks a right, since the replicas log each denial. Returns a function that cuts the next
+ * pause short.
+ */
+export function poll(signal, pauseMs, refresh, showProblem) {
+  let endPause;
+  (async () => {
+    while (!signal.aborted) {
+      const woken = new Promise((resolve) => (endPause = resolve));
+      try {
+        await refresh();
+      } catch (problem) {
+        if (!(problem instanceof Problem)) throw problem;
+        if (!signal.aborted) showProblem(problem);
+        if (problem.kind === "missing-right") return;
+      }
+      await Promise.race([woken, new Promise((resolve) => setTimeout(resolve, pauseMs))]);
+      if (document.hidden)
+        await new Promise((resolve) => addEventListener("visibilitychange", resolve, { once: true }));
+    }
+  })();
+  return () => endPause?.();
+}

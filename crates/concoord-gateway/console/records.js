@@ -1,0 +1,80 @@
+// Shows the records of the history: who has done what, and how it has ended.
+
+import { address, fullObjectLink } from "./addresses.js";
+import { parametersOf, returnsFencingToken } from "./classes.js";
+import { element } from "./dom.js";
+import { call, value } from "./values.js";
+import { badge, facts, link, muted } from "./widgets.js";
+
+/** What happened, for the kinds of records that are no plain calls. */
+const KINDS = {
+  creation: "created",
+  removal: "removed",
+  transaction: "transaction",
+  timer: "timer",
+  hook: "hook",
+  wait_end: "end of wait",
+  timeout: "timeout",
+  lease_end: "end of lease",
+  session_end: "end of session",
+  upgrade: "upgrade",
+  omission: "inner calls that are not recorded",
+};
+
+/** Whether a record has taken effect. A method that raises may also have changed its object. */
+export const isChange = ({ undone, outcome }) => !undone && !["raised", "refused", "waiting"].includes(outcome.status);
+
+export function callerOf({ caller }) {
+  if (!caller) return muted("the cluster");
+  const { token, program } = caller;
+  const name = token && element("a", { href: address("history", { token }), title: "What this token has done" }, token);
+  return [name, " ", program && element("span.verbatim", {}, program)];
+}
+
+export function actOf({ kind, class: className, method, arguments: given, unrecorded }) {
+  const name = [element("span.method", {}, method), unrecorded && muted("(unrecorded)")];
+  const written = given ? call(method, given, parametersOf(className, method)) : name;
+  return [KINDS[kind] && [badge("muted", KINDS[kind]), " "], method && element("code", {}, written)];
+}
+
+export const outcomeOf = (record) => [describe(record), record.undone && [" ", badge("warn", "undone")]];
+
+function describe({ class: className, method, outcome }) {
+  const { status, error } = outcome;
+  switch (status) {
+    case "returned": {
+      const isToken = outcome.value && returnsFencingToken(className, method);
+      const result = "value" in outcome ? value(outcome.value) : muted("unrecorded");
+      return element("code", {}, muted("→ ", isToken && "fencing token "), result);
+    }
+    case "raised":
+      return [badge("bad", status), " ", element("code.bad", {}, value({ $exception: error }))];
+    case "refused":
+      return [badge("bad", status), " ", error];
+    case "done":
+      return null;
+    default:
+      return badge(status === "closed" ? "muted" : "warn", status);
+  }
+}
+
+/** Names the record that encloses another one. */
+export function causeOf(parent) {
+  if (!parent) return null;
+  return [muted("in "), parent.class ? [fullObjectLink(parent), " ", actOf(parent)] : actOf(parent)];
+}
+
+/** Returns all that is known about a record. */
+export function detailsOf(record) {
+  const { position, time, caller, class: className, name } = record;
+  const before = address("history", { until: new Date(Date.parse(time) + 1).toISOString() });
+  return facts({
+    Time: [time, " · ", link(before, "all calls up to here")],
+    Position: position,
+    Object: className && [className, " ", element("code", {}, value(name))],
+    Token: caller && (caller.token ?? muted("none: the caller has the cluster key")),
+    Program: caller && [caller.program, caller.host && ` on ${caller.host}`],
+    Session: caller && JSON.stringify(caller.session),
+    Values: record.cut && "Long ones were cut at “…”.",
+  });
+}

@@ -1,0 +1,136 @@
+// The state of an object as a tree. The gateway sends its top, and other parts on request.
+
+import { element } from "./dom.js";
+import { number } from "./format.js";
+import { nullFor, poll, read } from "./gateway.js";
+import { empty, needs, Panel } from "./widgets.js";
+
+/** Small branches of the root are open at first. */
+const OPEN_SIZE_MAX = 5;
+/** The page asks at once when it learns of a change, so this only covers a history that is off. */
+const PAUSE_MS = 3000;
+
+const COLOURS = {
+  str: "string",
+  bytes: "string",
+  int: "number",
+  float: "number",
+  Decimal: "number",
+  bool: "constant",
+  NoneType: "constant",
+};
+
+/** Returns the text of a node. */
+export const textOf = (node) =>
+  element(`code.${Object.hasOwn(COLOURS, node.type) ? COLOURS[node.type] : ""}`, {}, node.text);
+
+/** The key of the timers of a hosted object, which follow its attributes. */
+export const TIMERS = "<timers>";
+
+export const statePath = (className) => `objects/${encodeURIComponent(className)}/state`;
+
+/** Whether a node has children. They may all be left out. A text that is cut has none. */
+const isBranch = (node) => node.children?.length > 0 || node.next === 0;
+
+export class StateTree extends Panel {
+  #read;
+  #root;
+  /** By the JSON of a path: whether the user has opened it, and how many pages of it. */
+  #isOpen = new Map();
+  #pages = new Map();
+  /** The texts at the last refresh, by the JSON of their path. */
+  #texts = new Map();
+
+  constructor(object, signal) {
+    super("State", { denial: needs("Showing the attributes", "--admin") });
+    this.#read = (path, offset) =>
+      read(statePath(object.class), { name: object.name, path: JSON.stringify(path), offset }, signal).catch(
+        nullFor("not-found"),
+      );
+    const refresh = async () => {
+      const root = await this.#read([]);
+      if (root) await this.#complete(root, []);
+      this.#root = root;
+      this.#draw();
+    };
+    this.refresh = poll(signal, PAUSE_MS, refresh, this.showProblem);
+  }
+
+  #opens(node, path) {
+    const isSmall =
+      path.length === 1 && node.key !== TIMERS && !node.truncated && node.children?.length <= OPEN_SIZE_MAX;
+    return path.length === 0 || (this.#isOpen.get(JSON.stringify(path)) ?? isSmall);
+  }
+
+  /** Loads the parts that the user has asked for. The object may have changed meanwhile. */
+  async #complete(node, path) {
+    const id = JSON.stringify(path);
+    const isOpen = isBranch(node) && this.#opens(node, path);
+    const pages = this.#pages.get(id) ?? 0;
+    if (path.length > 0 && node.truncated && (isOpen || pages > 0)) Object.assign(node, await this.#read(path));
+    for (let page = 1; page <= pages && node.truncated && node.next && (isOpen || !isBranch(node)); page++) {
+      const more = await this.#read(path, node.next);
+      if (!more) break;
+      if (isBranch(node)) node.children.push(...(more.children ?? []));
+      else node.text = node.text.replace(/…$/, "") + more.text;
+      Object.assign(node, { truncated: more.truncated, next: more.next });
+    }
+    if (isOpen) await Promise.all((node.children ?? []).map((child) => this.#complete(child, [...path, child.step])));
+  }
+
+  #draw() {
+    const root = this.#root;
+    if (!root) return this.show(empty("The object does not exist."));
+    const before = this.#texts;
+    this.#texts = new Map();
+    const content = isBranch(root)
+      ? this.#children(root, [], before)
+      : element("li", {}, textOf(root), this.#more(root, []));
+    this.show(element("ul.tree.padded", {}, content));
+  }
+
+  #children(node, path, before) {
+    const items = (node.children ?? []).map((child) => this.#item(child, [...path, child.step], before));
+    return [items, node.truncated && element("li", { key: "more" }, this.#more(node, path))];
+  }
+
+  #item(node, path, before) {
+    const id = JSON.stringify(path);
+    const isOpen = isBranch(node) && this.#opens(node, path);
+    const onclick = () => {
+      this.#isOpen.set(id, !isOpen);
+      this.#draw();
+      if (!isOpen && node.truncated) this.refresh();
+    };
+    const key = isBranch(node)
+      ? element("button.toggle.key", { onclick, ariaExpanded: isOpen }, node.key)
+      : element("span.key", {}, node.key);
+    const text = isBranch(node) ? element("code.preview", {}, !isOpen && node.text) : textOf(node);
+    // Another key makes a new element, whose animation marks the change.
+    const last = before.get(id) ?? { text: node.text, changes: 0 };
+    const changes = last.changes + (last.text === node.text ? 0 : 1);
+    this.#texts.set(id, { text: node.text, changes });
+    text.key = changes;
+    text.classList.toggle("changed", changes > 0);
+    const type = element(
+      "span.type",
+      {},
+      node.type,
+      (isBranch(node) || node.truncated) && node.size >= 0 && ` · ${number(node.size)}`,
+    );
+    const rest = isOpen
+      ? element("ul", {}, this.#children(node, path, before))
+      : !isBranch(node) && this.#more(node, path);
+    return element("li", { key: id }, element("div.node", {}, key, text, type), rest);
+  }
+
+  #more(node, path) {
+    const id = JSON.stringify(path);
+    const onclick = () => {
+      this.#pages.set(id, (this.#pages.get(id) ?? 0) + 1);
+      this.refresh();
+    };
+    const left = isBranch(node) && node.size - (node.children?.length ?? 0);
+    return node.truncated && element("button", { onclick }, "Show more", left > 0 && ` (${number(left)} left)`);
+  }
+}

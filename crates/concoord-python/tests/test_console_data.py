@@ -1,0 +1,253 @@
+"""The pages of the console for classes and objects, in Chromium."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+import pytest
+from browser import check_phone, console, gateway, object_address, panel, rows, token
+from cluster import Cluster
+from dev import Api
+from playwright.sync_api import expect
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from playwright.sync_api import Locator, Page
+
+CLASSES = Path(__file__).with_name("console_classes")
+
+
+@pytest.fixture(scope="module")
+def api() -> Iterator[Api]:
+    """A cluster with the accounts `page-00` to `page-59`. Each test has its own objects."""
+    with Cluster() as cluster:
+        cluster.start("bank.Account", 1, "-o", "bank.Branch", folder=CLASSES)
+        with gateway(cluster.bootstrap) as api:
+            accounts = [[f"page-{number:02}", "Ada", number] for number in range(60)]
+            assert api.ask("POST", "call/Branch/open_accounts", [accounts]) is None
+            yield api
+
+
+@pytest.fixture
+def page(api: Api) -> Iterator[Page]:
+    with console(api.url) as page:
+        page.goto(f"/#token={api.token}")
+        yield page
+
+
+def call(api: Api, name: str, method: str, *arguments: Any) -> Any:
+    return api.ask("POST", f"call/Account/{method}?name={quote(name)}", arguments)
+
+
+def node(page: Page, key: str) -> Locator:
+    return panel(page, "State").locator(".node").filter(has=page.get_by_text(key, exact=True))
+
+
+def test_console_asks_for_a_token_and_then_opens_the_pasted_address(api: Api) -> None:
+    with console(api.url) as page:
+        response = page.goto(object_address("bank.Account", "page-07"))
+        assert "default-src 'none'" in response.headers["content-security-policy"]
+        page.keyboard.type("wrong\n")
+        expect(page.get_by_role("alert")).to_contain_text("not a token")
+        page.keyboard.type(f"{api.token}\n")
+        expect(page.locator("main")).to_contain_text("Ada has 7")
+
+        # Another tab gets the token from this one, and signs out of both.
+        other = page.context.new_page()
+        other.goto(page.url)
+        expect(other).to_have_title("page-07 · Account · ConCoord")
+        other.get_by_role("button", name="Sign out").click()
+        expect(page.get_by_label("Token")).to_be_visible()
+        expect(page.locator("body")).not_to_contain_text("Ada has 7")
+
+
+def test_table_has_a_search_and_pages_that_survive_back_and_reload(api: Api, page: Page) -> None:
+    counts = {it["short_name"]: it["objects"] for it in api.ask("GET", "classes")}
+    assert counts["Account"] >= 60
+    expect(panel(page, "Quotas")).to_contain_text(re.compile(r"Store[\d.]+ \w+ of [\d.]+ \w+"))
+    panel(page, "Classes").get_by_role("link", name=f"Account {counts['Account']}").click()
+    page.keyboard.type("/page-")
+    expect(page).to_have_url(re.compile("prefix=page-$"))
+    names = rows(page.locator("#page")).locator("td:first-child")
+    expect(names).to_have_text([f"page-{number:02}" for number in range(25)])
+    for first in ("page-25", "page-50"):
+        page.get_by_role("link", name="Next").click()
+        expect(names.first).to_have_text(first)
+    expect(names).to_have_count(10)
+    expect(page.get_by_role("link", name="Next")).to_have_count(0)
+    page.get_by_role("link", name="Previous").click()
+    expect(names.first).to_have_text("page-25")
+    page.reload()
+
+    # The attributes are columns, and a row follows its object.
+    expect(page.locator("th").nth(2)).to_have_text("balance")
+    balance = rows(page).first.locator("td").nth(2)
+    expect(balance).to_have_text("25")
+    call(api, "page-25", "deposit", 100)
+    expect(balance).to_have_text("125")
+    expect(rows(page).first).to_contain_text(re.compile(r"ago deposit\s*ops"))
+
+    page.get_by_role("searchbox").fill("page-4")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("link", name="page-40")).to_be_focused()
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Account / page-40")
+    page.go_back()
+    expect(page.get_by_role("searchbox")).to_have_value("page-4")
+    expect(names).to_have_count(10)
+    check_phone(page)
+
+
+def test_page_of_an_object_tells_who_changed_it_when_and_to_what(api: Api, page: Page) -> None:
+    web = Api(api.url, token("web", "--call", "*"))
+    call(web, "payer", "deposit", 100)
+    page.goto(object_address("bank.Account", "payee"))
+    expect(panel(page, "State")).to_contain_text("The object does not exist.")
+    history = rows(panel(page, "History"))
+
+    call(web, "payer", "transfer", "payee", 30)
+    assert call(web, "payer", "transfer", "payee", 500) == "422 raised"
+    assert call(api, "payee", "withdraw", 31) == "422 raised"
+    expect(history).to_have_text(
+        [
+            re.compile(r"ops .*withdraw\(amount=31\) raised .*OverdrawnError.*only 30 available"),
+            re.compile(r"web .*deposit\(amount=500\).*undone"),
+            re.compile(r"web .*deposit\(amount=30\) → 30in Account payer transfer\("),
+        ]
+    )
+    last = r"Last change \d+ s ago at \d\d:\d\d:\d\d by web .*deposit\(amount=30\) → 30"
+    expect(page.locator(".lead")).to_have_text(re.compile(last))
+    expect(node(page, "balance").locator("code")).to_have_text("30")
+
+    call(api, "payee", "set_limit", 5, 3)
+    expect(panel(page, "Timers")).to_contain_text("set_limit in 3 days")
+    with contextlib.closing(web.send("POST", "call/Account/wait?name=payee")):
+        expect(panel(page, "Holders and waiters")).to_contain_text("waiter #1 in wait")
+    check_phone(page)
+
+    # A token's name leads to all that it has done.
+    history.get_by_role("link", name="web").first.click()
+    expect(rows(panel(page, "Calls")).last).to_contain_text("payerdeposit(amount=100)")
+
+
+def test_history_can_be_paused_and_has_addresses_for_the_past(api: Api, page: Page) -> None:
+    for _ in range(30):
+        call(api, "busy", "deposit", 1)
+    page.goto(object_address("bank.Account", "busy"))
+    history = panel(page, "History")
+    outcomes = history.locator(".outcome")
+    expect(outcomes).to_have_text([f"→ {number}" for number in range(30, 5, -1)])
+    call(api, "busy", "deposit", 1)
+    expect(outcomes).to_have_text([f"→ {number}" for number in range(31, 6, -1)])
+
+    # While a record is open, the state moves on and the history does not.
+    rows(history).first.get_by_role("button").press("Enter")
+    expect(history.locator("tr.more")).to_contain_text("Tokenops")
+    call(api, "busy", "deposit", 1)
+    expect(node(page, "balance").locator("code")).to_have_text("32")
+    expect(outcomes.first).to_have_text("→ 31")
+    expect(rows(history).first.get_by_role("button")).to_be_focused()
+
+    history.get_by_role("button", name="Older").click()
+    expect(outcomes).to_have_text([f"→ {number}" for number in range(6, 0, -1)])
+    page.reload()
+    expect(outcomes.first).to_have_text("→ 6")
+    history.get_by_role("button", name="Go to a time").click()
+    history.get_by_label("Up to").fill("2020-01-01T03:00:01")
+    expect(history).to_contain_text("No calls.")
+    history.get_by_role("button", name="Newest").click()
+    expect(outcomes.first).to_have_text("→ 32")
+
+
+def test_tree_opens_the_parts_that_were_left_out(api: Api, page: Page) -> None:
+    call(api, "large", "note", "numbers", [f"n{number}" for number in range(250)])
+    call(api, "large", "note", "text", "x" * 15_000 + "end")
+    page.goto(object_address("bank.Account", "large"))
+    state = panel(page, "State")
+    state.get_by_role("button", name="'numbers'").press("Enter")
+    state.get_by_role("button", name="Show more (150 left)").click()
+    state.get_by_role("button", name="Show more (50 left)").click()
+    expect(node(page, "249")).to_contain_text("'n249'")
+    state.get_by_role("button", name="Show more").click()
+    expect(node(page, "'text'")).to_contain_text("end'")
+
+    # What is open stays so when the object changes.
+    call(api, "large", "note", "numbers", [f"m{number}" for number in range(250)])
+    expect(node(page, "249")).to_contain_text("'m249'")
+
+
+def test_texts_of_users_stay_text_and_forms_call_the_object_of_the_page(
+    api: Api, page: Page
+) -> None:
+    name = "odd\n<img/src=x/onerror=alert(1)>\u202e\x1b &#?+"
+    shown = r"odd\n<img/src=x/onerror=alert(1)>\u202e\u001b &#?+"
+    call(api, name, "open", name, 1)
+    page.keyboard.press("/")
+    page.get_by_role("searchbox").fill("odd")
+    page.get_by_role("link", name=shown).click()
+    expect(page).to_have_title(f"{shown} · Account · ConCoord")
+    expect(rows(panel(page, "History"))).to_contain_text(f"open(owner='{shown}'")
+    assert not re.search("[\u202e\x1b]", page.locator("body").text_content())
+    expect(page.locator("main img")).to_have_count(0)
+
+    # The form sends what the annotations need.
+    page.get_by_text("subscribe(address, plan, fee, code)").click()
+    form = page.locator("details[open]")
+    texts = {"address": '{"city": "Ulm", "zip": 2}', "plan": "1", "fee": "1.10", "code": "5"}
+    for label, text in texts.items():
+        form.get_by_label(label).fill(text)
+    form.get_by_role("button", name="Call subscribe").click()
+    result = "→ \"Address(city='Ulm', zip=2) Plan.BASIC 1.10 '5'\""
+    expect(form.locator("output")).to_have_text(result)
+    expect(node(page, "'plan'")).to_contain_text("Plan.BASIC")
+    form.get_by_label("address").fill('{"city": "Ulm", "zip": "two"}')
+    form.get_by_role("button", name="Call subscribe").click()
+    expect(form.locator("output")).to_contain_text("address.zip: expected an integer, not a string")
+
+    # A missing object has a page too. The console opens a session when a call needs one.
+    page.goto("/#/objects?class=Lock&prefix=door")
+    page.get_by_role("link", name="door").click()
+    page.get_by_text("acquire(blocking, timeout)").click()
+    page.get_by_role("button", name="Call acquire").click()
+    expect(panel(page, "Holders and waiters")).to_contain_text(re.compile("holder.*console"))
+
+
+def test_token_without_admin_sees_what_it_may_read(api: Api) -> None:
+    viewer = Api(api.url, token("viewer", "--read", "Account/page-1*"))
+    assert {it["objects"] for it in viewer.ask("GET", "classes")} == {None}
+    with console(api.url) as page:
+        page.goto(f"/#token={viewer.token}")
+        panel(page, "Classes").get_by_role("link", name="Account").click()
+        expect(rows(page)).to_have_text([f"page-{it}Ada has {it}" for it in range(10, 20)])
+        page.get_by_role("link", name="page-12").click()
+        expect(page.locator("main")).to_contain_text("Ada has 12")
+        for title in ("State", "History"):
+            expect(panel(page, title)).to_contain_text("needs a token with --admin")
+        page.goto(object_address("bank.Account", "page-20"))
+        expect(page.locator("main")).to_contain_text("This object needs a token with --read")
+        page.goto(object_address("bank.Nothing", "x"))
+        expect(panel(page, "Methods")).to_contain_text("no such class")
+
+
+def test_console_reports_a_history_that_is_off_a_full_store_and_an_outage(cluster: Cluster) -> None:
+    cluster.start("bank.Account", 1, "--history", "0", "--quota", "1MiB", folder=CLASSES)
+    with gateway(cluster.bootstrap) as api, console(api.url) as page:
+        page.goto(f"/#token={api.token}")
+        page.goto(object_address("bank.Account", "alice"))
+        expect(panel(page, "History")).to_contain_text("--history")
+        call(api, "alice", "deposit", 5)
+        expect(node(page, "balance").locator("code")).to_have_text("5")
+
+        call(api, "bob", "note", "text", "x" * 1_100_000)
+        expect(page.locator("#full")).to_contain_text("The cluster is above a quota.")
+        quotas = api.ask("GET", "quotas")
+        assert quotas["stored"]["used"] > quotas["stored"]["quota"] == 2**20
+
+        cluster.replicas[0].kill()
+        expect(page.locator("#outage")).to_contain_text("This page shows the data of")
+        expect(node(page, "balance").locator("code")).to_have_text("5")
