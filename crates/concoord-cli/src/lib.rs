@@ -23,6 +23,7 @@ mod export;
 mod force_solo;
 #[cfg(feature = "gateway")]
 mod gateway;
+mod history_command;
 mod holders;
 mod jobs;
 mod key;

@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
+use super::history_command::{self, Source};
 use super::holders;
 use super::output::{say_result, table, text};
 use super::parse::seconds;
@@ -41,6 +42,8 @@ enum Action {
     Exists(Object),
     /// Show an object with its holders, waiters and timers, or its state
     Show(Show),
+    /// Show who has changed an object, when, and with which outcome
+    History(history_command::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     Remove(Object),
 }
@@ -106,6 +109,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
+        Some(Action::History(history)) => {
+            let boot = options.cluster.bootstrap();
+            history_command::run(Source::new(&client, &boot, timeout), history, options.json)
+        }
         Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?),
     }
 }

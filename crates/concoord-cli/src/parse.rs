@@ -7,6 +7,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use concoord::Bootstrap;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
+use concoord_server::HISTORY_BYTES_MIN;
 
 use super::exit::Failure;
 
@@ -32,6 +33,13 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
 pub(crate) fn quota(text: &str) -> Result<u64, String> {
     let is_valid = |bytes: &u64| i64::try_from(*bytes).is_ok_and(i64::is_positive);
     Some(size(text)?).filter(is_valid).ok_or_else(|| "write a size above 0 and below 8EiB".into())
+}
+
+/// Parses the value of `--history`.
+pub(crate) fn history_limit(text: &str) -> Result<u64, String> {
+    let is_valid = |bytes: &u64| *bytes == 0 || *bytes >= HISTORY_BYTES_MIN;
+    let advice = || format!("write 0, or a size of at least {}KiB", HISTORY_BYTES_MIN >> 10);
+    Some(size(text)?).filter(is_valid).ok_or_else(advice)
 }
 
 /// Parses the value of `--cache`: a size, or a number of objects as in `10 objects`.

@@ -33,7 +33,7 @@ use super::cluster_options::{KeyOption, with_key};
 use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
-use super::parse::{cache_limit, package_rule, quota, seconds};
+use super::parse::{cache_limit, history_limit, package_rule, quota, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
@@ -99,6 +99,10 @@ pub(crate) struct Options {
     /// The memory for Python objects that are not in use [default: 128MiB]
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,
+    /// The space for the history of calls; 0 turns it off [default: 256MiB; without -w, 16MiB of
+    /// memory]
+    #[arg(long, value_parser = history_limit, value_name = "SIZE")]
+    history: Option<u64>,
     /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     quota: Option<u64>,
@@ -124,7 +128,7 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "cache", "session_timeout", "dead_timeout",
-            "peer_death", "quota", "memory_quota"
+            "peer_death", "quota", "memory_quota", "history"
         ]
     )]
     witness: bool,
@@ -417,6 +421,7 @@ fn configure(
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
+    config.history_bytes = options.history;
     config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     config.learner = options.learner;
     if let Some(boot) = boot {

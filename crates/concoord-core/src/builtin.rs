@@ -16,6 +16,7 @@ use std::sync::LazyLock;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::version::Version;
 
+pub use self::repr::repr;
 use crate::classes::{Class, Classes};
 use crate::object::Object;
 

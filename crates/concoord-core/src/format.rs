@@ -1,6 +1,8 @@
-//! What a replica writes: log entries, the records of its log on disk, and snapshot files.
+//! What a replica writes: log entries, the records of its log on disk, snapshot files, and the
+//! blocks of its history.
 
 pub mod durable;
 pub mod entry;
+pub mod history_block;
 pub mod snapshot_file;
 pub mod wal;

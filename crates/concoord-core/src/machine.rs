@@ -376,6 +376,11 @@ impl Machine {
         self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
     }
 
+    /// Whether the cluster version is too old for a history.
+    pub(crate) fn predates_history(&self) -> bool {
+        version1::has_no_history(&self.state)
+    }
+
     /// Returns the new records of the history. `applied` is the last applied entry.
     pub(crate) fn take_history(&mut self, applied: u64) -> impl Iterator<Item = Batch> {
         self.recorder.take(&self.state, applied)

@@ -20,6 +20,7 @@ mod calls;
 mod connections;
 mod console;
 mod event_stream;
+mod history_route;
 mod inventory;
 mod job_metrics;
 mod objects;

@@ -20,8 +20,8 @@ use crate::request::{header, parameters};
 use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{
-    FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, inventory, objects,
-    openapi, overview, site, watch,
+    FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, history_route, inventory,
+    objects, openapi, overview, site, watch,
 };
 
 pub(crate) struct Gateway {
@@ -139,6 +139,9 @@ impl Gateway {
                 let classes = token_client.classes_with(class).await?;
                 overview::describe(token_client, classes.find(class)?, name.unwrap_or_default())
                     .await?
+            }
+            ("GET", ["history"]) => {
+                history_route::page(head, token_client, self.config.timeout).await?
             }
             ("GET", ["locks"]) => {
                 let [after] = parameters(head, ["after"])?;

@@ -8,6 +8,7 @@
 //! have stored it so, and the client expects it back so. The replicas decide which are equal.
 
 mod complete;
+mod history_json;
 mod output;
 pub mod pickle;
 mod plain;
@@ -24,6 +25,7 @@ use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value as Json};
 
 pub use self::complete::{fields, to_complete_json};
+pub use self::history_json::{record_to_json, time_to_json};
 pub use self::output::{AsJson, exception_to_json, to_json};
 pub use self::plain::AsPlainJson;
 

@@ -203,7 +203,7 @@ impl Call {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// The call reads the interfaces, or the outcome for an idempotency key of its own client name.
-    /// It needs no right.
+    /// It needs no right. A query of the history gets only what its client may read.
     Public,
     /// The call reads or watches its object.
     Read,

@@ -12,6 +12,7 @@ pub mod error;
 pub mod events;
 pub mod fingerprint;
 pub mod history;
+pub mod history_query;
 pub mod interface;
 pub mod json_mark;
 pub mod limits;

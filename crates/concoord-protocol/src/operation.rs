@@ -51,13 +51,16 @@ pub enum Operation {
     /// Returns the JSON schemas of the hosted methods as a text, or None without hosted classes. The
     /// worker derives them from the annotations. A cluster of version 1 has none, or refuses this.
     GetSchemas,
+    /// Returns a [page](crate::history_query) of the history. The core only confirms it as a read.
+    /// The server has the history, and checks the rights for each object.
+    ReadHistory,
     /// Runs [several calls](crate::transaction), all or none. A cluster of version 1 has no such
     /// operation.
     Transaction,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -74,6 +77,7 @@ impl Operation {
         Self::Upgrade,
         Self::SetQuotas,
         Self::GetSchemas,
+        Self::ReadHistory,
         Self::Transaction,
     ];
 
@@ -106,6 +110,7 @@ impl Operation {
             Self::Upgrade => "__concoordupgrade__",
             Self::SetQuotas => "__concoordquotas__",
             Self::GetSchemas => "__concoordschemas__",
+            Self::ReadHistory => "__concoordhistory__",
             Self::Transaction => "__concoordtransaction__",
         }
     }
@@ -142,6 +147,7 @@ impl Operation {
                 | Self::ListHeldHosted
                 | Self::ListClasses
                 | Self::GetSchemas
+                | Self::ReadHistory
         )
     }
 
@@ -149,7 +155,9 @@ impl Operation {
     #[must_use]
     pub const fn access(self) -> Access {
         match self {
-            Self::GetInterfaces | Self::GetSchemas | Self::GetOutcome => Access::Public,
+            Self::GetInterfaces | Self::GetSchemas | Self::GetOutcome | Self::ReadHistory => {
+                Access::Public
+            }
             Self::Watch | Self::Describe => Access::Read,
             Self::Create => Access::Write,
             Self::Remove => Access::Reset,

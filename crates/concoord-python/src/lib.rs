@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod exit;
 mod gather;
+mod history_page;
 mod interface;
 mod loop_calls;
 mod native_method;
@@ -37,6 +38,8 @@ mod _concoord {
     use super::exit::{before_fork, close_all};
     #[pymodule_export]
     use super::gather::Gather;
+    #[pymodule_export]
+    use super::history_page::history_page;
     #[pymodule_export]
     use super::loop_calls::LoopCalls;
     #[pymodule_export]

@@ -63,6 +63,7 @@ def test_examples_of_a_readme_print_what_it_shows(
     ("page", "hosted", "chosen"),
     [
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
+        ("docs/guide/data.md", "bank.Account", slice(1)),
         ("docs/guide/leases.md", ["editing.Lease", "editing.Page"], slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
         ("docs/guide/models.md", "people.People", slice(1, None)),

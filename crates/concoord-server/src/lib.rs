@@ -65,6 +65,7 @@
 
 mod access;
 mod fail_point;
+mod history;
 mod task;
 
 // The hidden items are for the command `concoord` and for tests. They may change in any release.
@@ -96,6 +97,7 @@ pub use node::node_error::NodeError;
 pub use node::node_thread::Node;
 #[doc(hidden)]
 pub use {
+    history::HISTORY_BYTES_MIN,
     hosting::worker::LoadError,
     node::config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec},
     node::driver::{run, runtime},

@@ -46,10 +46,11 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
-pub(crate) use self::data_folder::was_rebuilt;
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
 pub use self::data_folder::{FolderOwner, is_unlocked};
+pub(crate) use self::data_folder::{delete_history, was_rebuilt};
 use self::discard::delete_discarded;
+pub(crate) use self::file_io::free_bytes;
 use self::log_writer::LogWriter;
 pub use self::messages::StorageEvent;
 use self::messages::ToLogWriter;
@@ -176,6 +177,11 @@ impl Storage {
     /// The path of the folder.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// The path of the folder for the history of this replica.
+    pub(crate) fn history(&self) -> PathBuf {
+        self.folder.history(&self.identity)
     }
 
     /// The path of the file in which the replica records calls that kill it.

@@ -9,6 +9,7 @@ pub mod dns_query;
 pub mod frames;
 pub mod handshake;
 pub mod hello;
+pub mod history_block;
 mod input;
 pub mod recovery;
 pub mod segments;
@@ -21,12 +22,13 @@ pub mod wal_record;
 pub type Run = fn(&[u8]);
 
 /// All targets by name.
-pub const TARGETS: [(&str, Run); 11] = [
+pub const TARGETS: [(&str, Run); 12] = [
     ("dns_answer", dns_answer::run),
     ("dns_query", dns_query::run),
     ("frames", frames::run),
     ("handshake", handshake::run),
     ("hello", hello::run),
+    ("history_block", history_block::run),
     ("recovery", recovery::run),
     ("segments", segments::run),
     ("snapshot", snapshot::run),

@@ -130,9 +130,7 @@ pub struct Client {
 /// # Errors
 /// See [`Error`].
 pub fn status_of(address: &str, timeout: Duration) -> Result<Status, Error> {
-    let client = Client::lazy(address, Options { timeout, ..Options::default() })?;
-    client.shared().lock().session.set_bootstrap_only();
-    client.status()
+    Client::of_replica(address, Options { timeout, ..Options::default() })?.status()
 }
 
 /// The state of the client in one process. A forked child may find mutexes of its parent locked for
@@ -184,6 +182,17 @@ impl Client {
     /// [`Error::Bootstrap`].
     pub fn lazy(bootstrap: &str, options: Options) -> Result<Self, Error> {
         Self::new(std::process::id, bootstrap, options)
+    }
+
+    /// Like [`Client::lazy`], but the client never moves to the leader or another replica. Use it to
+    /// read the [history](crate::history) of one replica.
+    ///
+    /// # Errors
+    /// [`Error::Bootstrap`].
+    pub fn of_replica(address: &str, options: Options) -> Result<Self, Error> {
+        let client = Self::lazy(address, options)?;
+        client.shared().lock().session.set_bootstrap_only();
+        Ok(client)
     }
 
     fn new(process: fn() -> u32, bootstrap: &str, options: Options) -> Result<Self, Error> {

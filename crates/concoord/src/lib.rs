@@ -111,6 +111,7 @@ mod client;
 mod error;
 mod events;
 mod finding;
+pub mod history;
 mod names;
 mod origin;
 pub mod proxy;

@@ -27,7 +27,8 @@ pub(crate) fn of_dict<'a>(
 
 /// Returns the value as Python's `repr` prints it. Types of other modules are printed as the name
 /// of the class and a text, as in `Decimal('1.5')`.
-pub(crate) fn repr(value: &Value) -> String {
+#[must_use]
+pub fn repr(value: &Value) -> String {
     match value {
         Value::None => "None".into(),
         Value::Bool(true) => "True".into(),

@@ -493,7 +493,7 @@ fn query(
         (Operation::ListClasses, _) => Ok(queries::classes(state, objects).to_value()),
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
-        (Operation::GetSchemas, _) => Ok(Value::None),
+        (Operation::GetSchemas | Operation::ReadHistory, _) => Ok(Value::None),
         (Operation::ListHeldHosted, _) => Ok(Value::List(Vec::new())),
         (other, _) => unreachable!("{other:?} is no query"),
     }

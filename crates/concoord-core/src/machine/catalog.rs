@@ -96,7 +96,7 @@ impl Catalog {
     }
 
     /// Returns what clients need to find a class by any of its names.
-    pub(super) fn interfaces(&self) -> Interfaces {
+    pub(crate) fn interfaces(&self) -> Interfaces {
         let own = self.own_classes().map(|class| class.interface.clone()).collect();
         Interfaces { own, renamed: self.renamed.clone(), kept: self.kept.clone() }
     }

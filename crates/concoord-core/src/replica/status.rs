@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use concoord_protocol::call::{Access, Call};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::interface::Interface;
@@ -48,6 +49,18 @@ impl Replica {
     #[must_use]
     pub fn code(&self) -> &Arc<Code> {
         self.base.machine.code()
+    }
+
+    /// Whether the cluster version is too old for a history.
+    #[must_use]
+    pub fn predates_history(&self) -> bool {
+        self.base.machine.predates_history()
+    }
+
+    /// Returns the hosted and embedded classes, with their former names.
+    #[must_use]
+    pub fn interfaces(&self) -> Interfaces {
+        self.base.machine.catalog().interfaces()
     }
 
     /// Returns the kind of access that a call needs.

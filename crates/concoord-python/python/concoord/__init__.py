@@ -15,7 +15,9 @@ from typing import Any
 
 from concoord._client.event_readers import AsyncEvents, Event, Events, events
 from concoord._client.existence import exists, remove
+from concoord._client.history_records import History, HistoryCaller, HistoryRecord
 from concoord._client.later import AsyncProxy, BatchProxy
+from concoord._client.object_history import history
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import (
     Party,
@@ -54,6 +56,9 @@ __all__ = [
     "Caller",
     "Event",
     "Events",
+    "History",
+    "HistoryCaller",
+    "HistoryRecord",
     "ObjectNames",
     "Party",
     "Proxy",
@@ -76,6 +81,7 @@ __all__ = [
     "exists",
     "fencing_token",
     "get",
+    "history",
     "holders",
     "internal",
     "log_time",

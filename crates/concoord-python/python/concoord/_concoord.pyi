@@ -32,6 +32,7 @@ __all__ = [
     "decode_event",
     "encode",
     "first_token",
+    "history_page",
     "plain_json",
     "run",
     "running_caller",
@@ -359,6 +360,14 @@ def run(arguments: list[str], python: str, /) -> int:
 
 def encode(value: Any, /) -> bytes:
     """Return the bytes of a value as messages contain them. An object can store these unread."""
+
+def history_page(
+    encoded: bytes, /
+) -> tuple[list[tuple[Any, ...]], str | None, str, bool, int, str]:
+    """Return the records of a page, its next and latest positions, and three facts on its replica.
+
+    These say whether it lacks records, since which millisecond it has all, and what its address is.
+    """
 
 def plain_json(value: Any, /) -> str:
     """Return a value as plain JSON, as the gateway writes it."""

@@ -26,11 +26,13 @@ __all__ = [
     "EventsLostError",
     "FatalJobError",
     "FenceError",
+    "HistoryLostError",
     "JobCancelledError",
     "JobFailedError",
     "JobInterrupted",
     "LimitError",
     "LockLost",
+    "NoHistoryError",
     "NoSuchJobError",
     "NoSuchMethodError",
     "NonDeterministicError",
@@ -178,6 +180,14 @@ class JobInterrupted(BaseException):
 
 class CallCancelledError(RefusedError):
     """The call was cancelled. It was not executed, or it no longer waits."""
+
+
+class NoHistoryError(RefusedError):
+    """The replica keeps no history: it runs with `--history 0`, or the cluster has release 2.0."""
+
+
+class HistoryLostError(ConcoordError, LookupError):
+    """The replica lacks records that a loop over the history should get. The loop can continue."""
 
 
 class WatchLostError(ConcoordError, LookupError):

@@ -176,7 +176,12 @@ impl Authorizer {
         if search.is_exact { self.check_right(Right::Read, &object, NEEDED_METHOD) } else { Ok(()) }
     }
 
-    fn check_right(&self, right: Right, object: &ObjectName, method: &str) -> Result<(), Denial> {
+    pub(crate) fn check_right(
+        &self,
+        right: Right,
+        object: &ObjectName,
+        method: &str,
+    ) -> Result<(), Denial> {
         // Limit the length of the names first: a denial copies them into the audit log.
         if object.name.len().max(object.class.len()) > NAME_BYTES_MAX
             || method.len() > METHOD_BYTES_MAX

@@ -6,25 +6,28 @@
 //! system call.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
 use concoord_auth::Identity;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
-use concoord_protocol::call::{Access, Call, ConnectionId};
+use concoord_protocol::call::{Access, Call, ConnectionId, Outcome, Refusal};
 use concoord_protocol::events::chosen_limit;
+use concoord_protocol::history_query::Query;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{
     AdminResponse, Answer, ClientHello, FrameError, KeyChange, Request, Status, Welcome,
     read_message,
 };
+use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota};
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
 
 use crate::access::{AuditLog, Authorizer, Filtered, ReplicaKeys, Source};
+use crate::history::HistoryReaders;
 use crate::net::backup_sender;
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::node::dns_publishers::DnsPublishers;
@@ -52,6 +55,7 @@ const OPERATOR_CONNECTIONS: usize = 16;
 pub(crate) struct Clients {
     replica: ReplicaHandle,
     inbox: Inbox,
+    history: Rc<HistoryReaders>,
     dns: Rc<DnsPublishers>,
     keys: Rc<ReplicaKeys>,
     audit: Rc<AuditLog>,
@@ -62,7 +66,7 @@ pub(crate) struct Clients {
     /// By client name. All operators share one entry.
     usage: RefCell<HashMap<Option<String>, Rc<Usage>>>,
     outbox: Outbox,
-    /// Backups that are being sent, and changes of the key file.
+    /// Backups that are being sent, queries of the history, and changes of the key file.
     tasks: RefCell<Vec<Task>>,
 }
 
@@ -71,6 +75,8 @@ struct ConnectedClient {
     authorizer: Authorizer,
     source: Source,
     calls: OpenCalls,
+    /// The queries of the history that the core has not confirmed yet, by their sequence numbers.
+    queries: RefCell<BTreeMap<u64, Query>>,
 }
 
 /// The resources that the clients with one name use.
@@ -86,8 +92,8 @@ impl Clients {
     /// durable replica may still open sessions for earlier connections.
     pub(crate) fn new(
         first_id: u64,
-        replica: ReplicaHandle,
-        inbox: Inbox,
+        (replica, inbox): (ReplicaHandle, Inbox),
+        history: HistoryReaders,
         dns: Rc<DnsPublishers>,
         keys: Rc<ReplicaKeys>,
         audit: Rc<AuditLog>,
@@ -96,6 +102,7 @@ impl Clients {
         Self {
             replica,
             inbox,
+            history: Rc::new(history),
             dns,
             keys,
             audit,
@@ -130,6 +137,7 @@ impl Clients {
             authorizer,
             source,
             calls: OpenCalls::default(),
+            queries: RefCell::default(),
         });
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
@@ -213,7 +221,7 @@ impl Clients {
         client: &Rc<ConnectedClient>,
         request: Request,
     ) -> Result<(), FrameError> {
-        let ConnectedClient { connection, authorizer, source, calls } = &**client;
+        let ConnectedClient { connection, authorizer, source, calls, queries } = &**client;
         let identity = authorizer.identity();
         if let Err(denial) = authorizer.check(&request) {
             let reason = denial.to_string();
@@ -251,6 +259,18 @@ impl Clients {
                 self.audit.request("admin", identity, *source, &admin.to_string());
             }
             Request::Backup => self.audit.request("backup", identity, *source, "snapshot save"),
+            Request::Call(call) if call.method == Operation::ReadHistory.method() => {
+                match HistoryReaders::parse(&call.arguments) {
+                    // A call that is sent twice gets one reply.
+                    Ok(_) if queries.borrow().contains_key(&call.sequence) => return Ok(()),
+                    Ok(query) => drop(queries.borrow_mut().insert(call.sequence, query)),
+                    Err(refusal) => {
+                        let outcome = Outcome::Refused(refusal);
+                        connection.send(&Answer::Reply { sequence: call.sequence, outcome });
+                        return Ok(());
+                    }
+                }
+            }
             Request::Call(call) if call.method.starts_with("__concoord") => {
                 self.audit_call(identity, *source, call);
             }
@@ -307,6 +327,20 @@ impl Clients {
         });
     }
 
+    /// Starts to answer a query of the history that the core has confirmed.
+    fn read_history(&self, client: Rc<ConnectedClient>, sequence: u64, query: Query) {
+        let (history, audit) = (Rc::clone(&self.history), Rc::clone(&self.audit));
+        self.spawn(async move {
+            let ConnectedClient { connection, authorizer, source, .. } = &*client;
+            let read = history.read(query, authorizer).await;
+            if let Err(Refusal::Denied(reason)) = &read {
+                audit.refusal("request_refused", Some(authorizer.identity()), *source, reason);
+            }
+            connection
+                .send(&Answer::Reply { sequence, outcome: read.unwrap_or_else(Outcome::Refused) });
+        });
+    }
+
     fn spawn(&self, future: impl Future<Output = ()> + 'static) {
         let mut tasks = self.tasks.borrow_mut();
         tasks.retain(|task| !task.is_finished());
@@ -342,6 +376,12 @@ impl Clients {
             Filtered::Continue(read) => return self.inbox.post(Event::Request(id, read)),
             Filtered::Dropped => return,
         };
+        if let Answer::Reply { sequence, outcome } = &answer
+            && let Some(query) = client.queries.borrow_mut().remove(sequence)
+            && let Outcome::Returned(_) = outcome
+        {
+            return self.read_history(Rc::clone(client), *sequence, query);
+        }
         if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
             self.metrics.call_answered(sequence, &client.calls);
         }

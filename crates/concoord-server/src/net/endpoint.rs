@@ -6,6 +6,7 @@ use std::rc::Rc;
 use tokio::net::TcpListener;
 
 use crate::access::{AuditLog, Authenticator, ReplicaKeys};
+use crate::history::HistoryReaders;
 use crate::net::clients::Clients;
 use crate::net::dialer::Dialer;
 use crate::net::listener::{Acceptor, Listener};
@@ -44,6 +45,7 @@ impl Endpoint {
         inbox: &Inbox,
         metrics: &Rc<Metrics>,
         store: &SharedStore,
+        history: HistoryReaders,
     ) -> io::Result<(Rc<Clients>, Peers, Task)> {
         let Self { listener, keys, audit, dns } = self;
         let authenticator =
@@ -51,8 +53,8 @@ impl Endpoint {
         let first_id = getrandom::u64().map_err(io::Error::other)? >> 1;
         let clients = Rc::new(Clients::new(
             first_id,
-            replica.clone(),
-            inbox.clone(),
+            (replica.clone(), inbox.clone()),
+            history,
             dns.clone(),
             keys.clone(),
             audit.clone(),

@@ -72,6 +72,8 @@ pub struct ReplicaConfig {
     pub removes_durable: bool,
     /// Size of the log in bytes after which a durable replica writes a snapshot.
     pub snapshot_bytes: usize,
+    /// The limit of the history in bytes. 0 turns it off. The default depends on `data_dir`.
+    pub history_bytes: Option<u64>,
     /// The quotas for a cluster that has none. The others follow from this host.
     pub quotas: ChosenQuotas,
     /// Whether it remains a learner until an operator promotes it.
@@ -213,6 +215,7 @@ impl ReplicaConfig {
             dead_timeout: limits::DEAD_TIMEOUT,
             removes_durable: false,
             snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
+            history_bytes: None,
             quotas: ChosenQuotas::default(),
             learner: false,
             refused_is_dead: false,

@@ -27,6 +27,7 @@ use tokio::time::MissedTickBehavior;
 use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::{before_action, maybe_abort};
+use crate::history::{History, HistoryReaders};
 use crate::hosting::worker_switch::WorkerSwitch;
 use crate::hosting::{crash_file, local_code};
 use crate::net::clients::Clients;
@@ -105,7 +106,9 @@ pub async fn run(
             driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
-        match driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await {
+        let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
+        driver.with_history(History::stop);
+        match end {
             End::Stop(reason) => {
                 crash_file::close(&driver.crash_record).await;
                 return reason.map_err(RunError::Stopped);
@@ -140,11 +143,19 @@ impl Disk {
     }
 
     /// Starts the thread of the store. Without a data folder, each incarnation has a new store.
-    fn start_store(&self, inbox: &Inbox) -> io::Result<StoreThread> {
-        match &self.0 {
-            Some(it) => StoreThread::start(it.store().clone(), it.truncator(), inbox.clone()),
-            None => StoreThread::start(Store::in_memory(), |_| {}, inbox.clone()),
-        }
+    fn start_store(&self, history: Option<&History>, inbox: &Inbox) -> io::Result<StoreThread> {
+        let Some(storage) = &self.0 else {
+            return StoreThread::start(Store::in_memory(), || {}, |_| {}, inbox.clone());
+        };
+        // After a checkpoint, no restart produces the records before it again.
+        let sync = history.map(History::syncer);
+        let prepare = move || sync.iter().for_each(|sync| sync());
+        StoreThread::start(storage.store().clone(), prepare, storage.truncator(), inbox.clone())
+    }
+
+    fn start_history(&self, config: &ReplicaConfig) -> io::Result<Option<Rc<History>>> {
+        let limit = if config.object.witness { Some(0) } else { config.history_bytes };
+        Ok(History::start(self.0.as_ref().map(Storage::history), limit)?.map(Rc::new))
     }
 
     fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
@@ -218,6 +229,7 @@ struct Driver {
     processes: ProcessWatch,
     workers: WorkerSwitch,
     store: StoreThread,
+    history: Option<Rc<History>>,
     crash_record: Rc<RefCell<CrashRecord>>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
@@ -253,7 +265,8 @@ impl Driver {
                         --data-dir, or start that replica with `concoord replica`";
             return Err(RunError::Stopped(text.into()));
         }
-        let store = disk.start_store(&inbox)?;
+        let history = disk.start_history(config)?;
+        let store = disk.start_store(history.as_deref(), &inbox)?;
         let restore = restore(backup, config, &local_code, &store).await?;
         if let (Some(storage), None) = (&disk.0, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
@@ -262,15 +275,9 @@ impl Driver {
         if must_join_founders(config, &hosting) {
             bootstrap.extend_from_slice(&config.founders);
         }
-        let member = Member {
-            process: process.clone(),
-            durable: disk.0.is_some(),
-            learner: config.learner,
-            witness: config.object.witness,
-            domain: endpoint.dns.domain.clone(),
-            ..Member::new(disk.replica_id()?, config.advertise.clone())
-        };
-        let core = Config { bootstrap, restore, ..core_config(config, member)? };
+        let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
+        let keeps_history = history.is_some();
+        let core = Config { bootstrap, restore, keeps_history, ..core_config(config, member)? };
         let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
         if is_first {
             disk.describe(&replica);
@@ -280,9 +287,11 @@ impl Driver {
         let spec = config.object.worker.clone();
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
-        let metrics = Rc::new(Metrics::new(handle.clone()));
+        let metrics = Rc::new(Metrics::new(handle.clone(), history.clone()));
+        let readers =
+            HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
         let (clients, peers, acceptor) =
-            endpoint.attach(&handle, &inbox, &metrics, &store.shared)?;
+            endpoint.attach(&handle, &inbox, &metrics, &store.shared, readers)?;
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
         Ok(Self {
@@ -298,6 +307,7 @@ impl Driver {
                 Rc::clone(&crash_record),
             ),
             store,
+            history,
             crash_record,
             local_code,
             inbox,
@@ -339,6 +349,7 @@ impl Driver {
                 }
                 _ = ticks.tick() => {
                     self.publish();
+                    self.with_history(History::flush);
                     self.inbox.post(Event::Tick);
                 }
                 () = sleep_until(timer_deadline) => {}
@@ -387,6 +398,7 @@ impl Driver {
                 self.inbox.post(Event::Saved(index, result.map_err(Into::into)));
             }
             StorageEvent::Full(reason) => {
+                self.with_history(History::make_room);
                 tracing::error!("{reason}; this replica confirms no entries until there is space");
             }
             StorageEvent::SpaceAvailable => tracing::info!("the disk has space again"),
@@ -464,8 +476,11 @@ impl Driver {
             Action::WatchProcess(id, process) => self.processes.watch(id, process),
             Action::Persist(persist) => disk.storage().persist(persist),
             Action::Save(snapshot) => disk.storage().save(snapshot),
-            Action::Store(action) => self.store.request(action),
-            Action::History(_) => {}
+            Action::Store(action) => {
+                self.with_history(History::flush);
+                self.store.request(action);
+            }
+            Action::History(batch) => self.with_history(|history| history.append(&batch)),
             Action::Serving => {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();
@@ -488,9 +503,26 @@ impl Driver {
         None
     }
 
+    fn with_history(&self, act: impl FnOnce(&History)) {
+        if let Some(history) = &self.history {
+            act(history);
+        }
+    }
+
     fn publish(&self) {
         self.dns.publish(|| self.replica.borrow().status_without_digest());
     }
+}
+
+/// Returns this replica as a member, without its process.
+fn own_member(endpoint: &Endpoint, config: &ReplicaConfig, disk: &Disk) -> io::Result<Member> {
+    Ok(Member {
+        durable: disk.0.is_some(),
+        learner: config.learner,
+        witness: config.object.witness,
+        domain: endpoint.dns.domain.clone(),
+        ..Member::new(disk.replica_id()?, config.advertise.clone())
+    })
 }
 
 /// Returns the state of a backup, with its tables in the store.

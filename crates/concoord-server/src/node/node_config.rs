@@ -34,6 +34,7 @@ pub struct NodeConfig {
     default_class: Option<String>,
     session_timeout: Duration,
     quotas: ChosenQuotas,
+    history_bytes: Option<u64>,
     python: PathBuf,
 }
 
@@ -51,6 +52,7 @@ impl NodeConfig {
             default_class: None,
             session_timeout: SESSION_TIMEOUT,
             quotas: ChosenQuotas::default(),
+            history_bytes: None,
             python: "python3".into(),
         }
     }
@@ -124,6 +126,13 @@ impl NodeConfig {
         self
     }
 
+    /// Sets how many bytes the [history](concoord::history) of this node may take, at least 256 KiB.
+    /// 0 turns it off. The default is 256 MiB in a data folder, and otherwise 16 MiB of memory.
+    pub const fn history(mut self, bytes: u64) -> Self {
+        self.history_bytes = Some(bytes);
+        self
+    }
+
     /// Sets the interpreter that runs the Python classes of the cluster, if it has any. The default
     /// is `python3`.
     pub fn python(mut self, program: impl Into<PathBuf>) -> Self {
@@ -157,6 +166,7 @@ impl NodeConfig {
         config.data_dir = self.data_dir;
         config.session_timeout = self.session_timeout;
         config.quotas = self.quotas;
+        config.history_bytes = self.history_bytes;
         config.key_file = match (&self.key_file, &join) {
             (None, Some(join)) => join.credentials().path(),
             (given, _) => Credentials::find(given.as_deref()).path(),

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use concoord_core::replica::Replica;
 use concoord_protocol::call::{Access, Call};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::QuotaStatus;
@@ -62,6 +63,18 @@ impl ReplicaHandle {
         read: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
     ) -> T {
         read(&mut self.replica.borrow().names_of(class))
+    }
+
+    pub(crate) fn interfaces(&self) -> Interfaces {
+        self.replica.borrow().interfaces()
+    }
+
+    pub(crate) fn predates_history(&self) -> bool {
+        self.replica.borrow().predates_history()
+    }
+
+    pub(crate) fn applied(&self) -> u64 {
+        self.replica.borrow().applied()
     }
 
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {

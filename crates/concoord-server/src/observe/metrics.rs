@@ -23,6 +23,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::exposition::Exposition;
 use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
 use crate::date::is_recent;
+use crate::history::{History, HistoryUsage};
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Maximum number of methods with a histogram of their own. All further ones share one.
@@ -33,6 +34,7 @@ const OTHER: &str = "other";
 
 pub(crate) struct Metrics {
     replica: ReplicaHandle,
+    history: Option<Rc<History>>,
     /// The latencies of calls, by class and method.
     calls: RefCell<BTreeMap<String, BTreeMap<String, Rc<Histogram>>>>,
     turns: RefCell<TurnMetrics>,
@@ -53,8 +55,8 @@ struct TurnMetrics {
 pub(crate) struct OpenCalls(RefCell<VecDeque<(u64, Instant, Rc<Histogram>)>>);
 
 impl Metrics {
-    pub(crate) fn new(replica: ReplicaHandle) -> Self {
-        Self { replica, calls: RefCell::default(), turns: RefCell::default() }
+    pub(crate) fn new(replica: ReplicaHandle, history: Option<Rc<History>>) -> Self {
+        Self { replica, history, calls: RefCell::default(), turns: RefCell::default() }
     }
 
     pub(crate) fn call_received(&self, call: &Call, open: &OpenCalls) {
@@ -150,6 +152,9 @@ impl Metrics {
         if let Some(quotas) = self.replica.quota_status() {
             add_quotas(&quotas, &mut to);
         }
+        if let Some(history) = &self.history {
+            add_history(&history.usage(), &mut to);
+        }
         let turns = self.turns.borrow();
         let help = "Terms in which this replica has seen a leader.";
         to.counter("concoord_leader_changes_total", help, turns.leader_changes);
@@ -243,6 +248,16 @@ fn add_status(status: &Status, to: &mut Exposition) {
         "Calls that the cluster has applied since it was created.",
         status.calls,
     );
+}
+
+fn add_history(usage: &HistoryUsage, to: &mut Exposition) {
+    to.gauge("concoord_history_limit_bytes", "The limit of the history.", usage.limit);
+    to.gauge("concoord_history_bytes", "What the history and its index take.", usage.bytes);
+    let help = "From this time on, the history has all records.";
+    let name = "concoord_history_complete_since_timestamp_seconds";
+    to.gauge(name, help, usage.complete_since_ms / 1000);
+    let help = "How often a full, slow or failing disk has lost records of the history.";
+    to.counter("concoord_history_failures_total", help, usage.failures);
 }
 
 fn add_quotas(status: &QuotaStatus, to: &mut Exposition) {

@@ -30,6 +30,8 @@ const SNAPSHOT: &str = "snapshot-";
 /// Prefix of the files of a store. Each identity has other names, since a discarded replica may still
 /// have its files open.
 const STORE: &str = "store-";
+/// Prefix of the folder of the history. Each identity has its own, since it may be of another cluster.
+const HISTORY: &str = "history-";
 /// Prefix of the folders that [`DataFolder::set_aside`] creates.
 const DAMAGED: &str = "damaged-";
 /// The folder with the state of a discarded replica. See `discard.rs`.
@@ -44,6 +46,15 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Returns whether `concoord rebuild` has set aside an earlier content of that folder.
 pub(crate) fn was_rebuilt(folder: &Path) -> bool {
     DataFolder::content_of(folder).is_ok_and(|content| content.last_damaged > 0)
+}
+
+/// Deletes the folder of a history. It may not exist. The replica continues after an error.
+pub(crate) fn delete_history(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!("{} can't be deleted: {error}", folder.display());
+    }
 }
 
 /// Returns whether the folder has a lock file that no running replica has locked.
@@ -84,6 +95,7 @@ pub(super) struct Content {
     pub(super) segments: Vec<u64>,
     snapshots: Vec<u64>,
     pub(super) stores: Vec<PathBuf>,
+    pub(super) histories: Vec<PathBuf>,
     /// Unfinished files of an earlier process.
     temporary: Vec<PathBuf>,
     /// The greatest number of a `damaged-N` folder.
@@ -158,6 +170,10 @@ impl DataFolder {
     /// Returns the main file of the store of that identity. The names of its others begin with this.
     pub(super) fn store(&self, identity: &Identity) -> PathBuf {
         self.path.join(format!("{STORE}{:016x}", identity.wal.data))
+    }
+
+    pub(super) fn history(&self, identity: &Identity) -> PathBuf {
+        self.path.join(format!("{HISTORY}{:016x}", identity.wal.data))
     }
 
     pub(super) fn content(&self) -> Result<Content, StorageError> {
@@ -303,7 +319,7 @@ impl DataFolder {
         for index in &content.snapshots {
             move_file(&self.snapshot(*index), to)?;
         }
-        for path in content.stores.iter().chain(&content.temporary) {
+        for path in content.stores.iter().chain(&content.histories).chain(&content.temporary) {
             move_file(path, to)?;
         }
         sync_folder(to, Kind::Identity)?;
@@ -356,6 +372,8 @@ impl Content {
             self.last_damaged = self.last_damaged.max(number);
         } else if is_store(name) {
             self.stores.push(folder.join(name));
+        } else if name.strip_prefix(HISTORY).is_some_and(is_folder_number) {
+            self.histories.push(folder.join(name));
         } else if name == IDENTITY {
             self.identity = true;
         } else {
@@ -367,9 +385,11 @@ impl Content {
 
 fn is_store(name: &str) -> bool {
     let parts = name.strip_prefix(STORE).and_then(|rest| rest.split_at_checked(16));
-    parts.is_some_and(|(id, suffix)| {
-        id.bytes().all(|digit| digit.is_ascii_hexdigit()) && Sqlite::is_suffix(suffix)
-    })
+    parts.is_some_and(|(number, suffix)| is_folder_number(number) && Sqlite::is_suffix(suffix))
+}
+
+fn is_folder_number(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Returns the number after the prefix of a file name. It must have the form that this program

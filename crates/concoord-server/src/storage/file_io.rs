@@ -97,6 +97,13 @@ pub(super) fn temporary(path: &Path) -> PathBuf {
     name.into()
 }
 
+/// Returns the free space on the disk of a folder, which need not exist yet.
+pub(crate) fn free_bytes(folder: &Path) -> io::Result<u64> {
+    let existing = folder.ancestors().find(|it| it.exists()).unwrap_or_else(|| Path::new("."));
+    let disk = rustix::fs::statvfs(existing)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// Deletes a file. It may not exist.
 pub(super) fn delete(path: &Path, kind: Kind) -> io::Result<()> {
     maybe_fail("delete", kind)?;

@@ -10,7 +10,7 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use concoord_sqlite::Sqlite;
 use concoord_store::{Store, StoreError};
 
-use super::data_folder::{Content, DataFolder, Identity};
+use super::data_folder::{Content, DataFolder, Identity, delete_history};
 use super::file_io::{Buffer, Kind, Segment, delete, read_segment, sync_folder};
 use super::storage_error::StorageError;
 
@@ -78,7 +78,9 @@ pub(super) fn clear(folder: &DataFolder) -> Result<(), StorageError> {
     delete_all(folder, &folder.content()?).map_err(|error| folder.failed(error))
 }
 
-fn delete_all(folder: &DataFolder, Content { segments, stores, .. }: &Content) -> io::Result<()> {
+fn delete_all(folder: &DataFolder, content: &Content) -> io::Result<()> {
+    let Content { segments, stores, histories, .. } = content;
+    histories.iter().for_each(|folder| delete_history(folder));
     stores.iter().try_for_each(|path| delete(path, Kind::Store))?;
     for index in folder.snapshots()? {
         delete(&folder.snapshot(index), Kind::Snapshot)?;

@@ -58,16 +58,18 @@ pub(crate) struct StoreThread {
 }
 
 impl StoreThread {
-    /// Starts the thread. It calls `stored` with the index of each checkpoint.
+    /// Starts the thread. It calls `prepare` before each checkpoint, and then `stored` with its index.
     pub(crate) fn start(
         store: Store,
+        prepare: impl Fn() + Send + 'static,
         stored: impl Fn(u64) + Send + 'static,
         inbox: Inbox,
     ) -> io::Result<Self> {
         let (events, mut received) = unbounded_channel();
         let (requests, requested) = channel();
         let shared = SharedStore { store, events };
-        let writer = Writer { shared: shared.clone(), requests: requested };
+        let writer =
+            Writer { shared: shared.clone(), requests: requested, prepare: Box::new(prepare) };
         std::thread::Builder::new().name("store".into()).spawn(move || writer.run(&stored))?;
         let forwarder = Task::spawn(async move {
             while let Some(event) = received.recv().await {
@@ -86,6 +88,7 @@ impl StoreThread {
 struct Writer {
     shared: SharedStore,
     requests: Receiver<StoreAction>,
+    prepare: Box<dyn Fn() + Send>,
 }
 
 impl Writer {
@@ -130,6 +133,7 @@ impl Writer {
     fn commit(&self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
         let mut was_full = false;
         let summaries = loop {
+            (self.prepare)();
             match commit(&self.shared.store, checkpoint) {
                 Err(error @ StoreError::Full(_)) if !std::mem::replace(&mut was_full, true) => {
                     tracing::error!("{error}; the log grows until there is space");

@@ -8,13 +8,15 @@ import time
 import weakref
 from typing import TYPE_CHECKING
 
-from concoord._client.object_names import ObjectNames
+from concoord._client.history_records import History
+from concoord._client.object_names import ObjectNames, _dotted_name
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
 from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from datetime import datetime, timedelta
 
     from typing_extensions import Self
 
@@ -93,6 +95,41 @@ class Session:
         other one is listed once.
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
+
+    def history(
+        self,
+        cls: Callable[..., object] | str | None = None,
+        name: str | None = None,
+        *,
+        token: str | None = None,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        after: str | None = None,
+        limit: int | None = None,
+        follow: bool = False,
+    ) -> History:
+        """Return records of the history, newest first, for `for` or `async for`.
+
+        They belong to one object, to a class, or to all objects for which the token has the right
+        `admin`. `cls` is a class, a proxy class, or a name with or without the module.
+
+        - `token` selects what clients with this name in their token did.
+        - `since` and `until` are times, or ages. `until` itself is excluded.
+        - `after` is the position of a record. The records after it come oldest first.
+        - With `follow`, the records come oldest first, and the loop waits for new ones.
+
+        In the last two cases, the loop raises `HistoryLostError` where records are missing.
+        """
+        selection = (None if cls is None else _dotted_name(cls), name, token)
+        return History(
+            self._client,
+            selection,
+            since=since,
+            until=until,
+            after=after,
+            limit=limit,
+            follow=follow,
+        )
 
     def transaction(self) -> Transaction:
         """Collect the calls of a `with` or `async with` block, and run them all or not at all.

@@ -1,0 +1,209 @@
+//! `concoord objects history`: shows who has changed objects, the oldest record first.
+
+mod history_source;
+mod history_table;
+
+use std::time::Duration;
+
+use concoord::history::{Page, Position, Query, Record};
+use concoord_protocol::history_query::following;
+use jiff::civil::{DateTime, Time};
+use jiff::{Span, Timestamp, ZonedDateTime};
+
+pub(crate) use self::history_source::Source;
+use self::history_table::{Printer, has_holders, is_acquisition};
+use crate::exit::{Exit, Failure};
+use crate::output::note;
+
+/// How many records are shown if no option says where to begin.
+const DEFAULT_LIMIT: usize = 100;
+
+/// How many records `--at` shows on each side, and how far it looks for an acquisition.
+const AROUND: usize = 10;
+const AROUND_MAX: usize = 10_000;
+
+/// The pause between two queries of `--follow`.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Name of the class, such as booking.Booking, Booking or Lock [default: all classes]
+    class: Option<String>,
+    /// Name of the object; '' for the one without a name [default: all objects of the class]
+    name: Option<String>,
+    /// Show only what clients with this name in their token did
+    #[arg(long, value_name = "NAME")]
+    token: Option<String>,
+    /// Show all records from this time on: an age such as 1h30m, 03:00, or '2027-01-31 03:00'
+    #[arg(long, value_parser = time_ms, value_name = "TIME")]
+    since: Option<u64>,
+    /// Show only records before this time
+    #[arg(long, value_parser = time_ms, value_name = "TIME")]
+    until: Option<u64>,
+    /// Show the records around this time; of a lock, from one acquisition to the next
+    #[arg(
+        long,
+        value_parser = time_ms,
+        value_name = "TIME",
+        conflicts_with_all = ["since", "until", "after", "follow"]
+    )]
+    at: Option<u64>,
+    /// Show all records after this position, which --json prints
+    #[arg(long, value_name = "POSITION")]
+    after: Option<Position>,
+    /// Show only so many of the newest records [default: 100; all with --since or --after]
+    #[arg(long, value_name = "COUNT", conflicts_with = "after")]
+    limit: Option<usize>,
+    /// Continue to show new records
+    #[arg(short, long, conflicts_with = "until")]
+    follow: bool,
+}
+
+pub(crate) fn run(mut source: Source<'_>, options: &Options, json: bool) -> Result<(), Failure> {
+    let query = Query {
+        class: options.class.clone(),
+        name: options.name.clone(),
+        token: options.token.clone(),
+        since_ms: options.since,
+        until_ms: options.until,
+        ..Query::default()
+    };
+    // This query has no records, so it only tells how much history a replica has.
+    let probe = Query { before: Some(Position::default()), ..query.clone() };
+    let first = source.choose(&probe, options.since.or(options.at).unwrap_or_default())?;
+    let mut printer = Printer::new(json, options.name.is_none());
+    let from_start = Query { after: Some(options.after.unwrap_or_default()), ..query.clone() };
+    let mut rest = Query { after: Some(first.latest), ..query.clone() };
+    if let Some(at) = options.at {
+        let count = options.limit.unwrap_or(AROUND);
+        let side = |query| read(&source, query, around(count, options.name.is_some()));
+        let before = side(Query { until_ms: Some(at), ..query })?;
+        let after = side(Query { since_ms: Some(at), ..from_start })?;
+        printer.print_around(&oldest_first(&before), at, &records(&after));
+    } else if options.limit.is_none() && (options.since.is_some() || options.after.is_some()) {
+        rest = from_start;
+        while print_page(&mut source, &mut rest, &mut printer)? {}
+    } else {
+        let mut left = options.limit.unwrap_or(DEFAULT_LIMIT);
+        let before = Some(following(first.latest));
+        let query = Query { before, limit: Some(left), ..query };
+        let newest =
+            read(&source, query, |_| left.checked_sub(1).inspect(|it| left = *it).is_some())?;
+        printer.print(&oldest_first(&newest));
+    }
+    printer.conclude(&source.read(&probe)?);
+    while options.follow && printer.is_open() {
+        match print_page(&mut source, &mut rest, &mut printer) {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Unknown) => {
+                note(format!("{}; trying again", failure.message));
+            }
+            Err(failure) => return Err(failure),
+        }
+        std::thread::sleep(FOLLOW_PAUSE);
+    }
+    Ok(())
+}
+
+/// Prints the next page of a query that has `after`. Returns whether another one is ready.
+fn print_page(
+    source: &mut Source<'_>,
+    query: &mut Query,
+    to: &mut Printer,
+) -> Result<bool, Failure> {
+    let page = source.read_without_gap(query)?;
+    if page.is_lost {
+        let after = query.after.unwrap_or_default();
+        note(format!("Records after position {after} are missing: no replica has all of them."));
+    }
+    to.print(&page.records().collect::<Vec<_>>());
+    Ok(query.advance(&page) && to.is_open())
+}
+
+/// Reads records until `takes` refuses one. Returns each page with the number of its taken records.
+fn read(
+    source: &Source<'_>,
+    mut query: Query,
+    mut takes: impl FnMut(&Record<'_>) -> bool,
+) -> Result<Vec<(Page, usize)>, Failure> {
+    let mut pages = Vec::new();
+    loop {
+        let page = source.read(&query)?;
+        let taken = page.records().take_while(&mut takes).count();
+        let continues = taken == page.records().count() && query.advance(&page);
+        pages.push((page, taken));
+        if !continues {
+            return Ok(pages);
+        }
+    }
+}
+
+/// Takes so many records. For one object with holders, it continues up to an acquisition.
+fn around(count: usize, is_one_object: bool) -> impl FnMut(&Record<'_>) -> bool {
+    let (mut seen, mut has_acquisition) = (0, false);
+    move |record| {
+        seen += 1;
+        let is_searching = is_one_object && !has_acquisition && has_holders(record.act.class);
+        has_acquisition |= is_acquisition(&record.act);
+        seen <= count || is_searching && seen <= AROUND_MAX
+    }
+}
+
+fn records(pages: &[(Page, usize)]) -> Vec<Record<'_>> {
+    pages.iter().flat_map(|(page, taken)| page.records().take(*taken)).collect()
+}
+
+fn oldest_first(pages: &[(Page, usize)]) -> Vec<Record<'_>> {
+    records(pages).into_iter().rev().collect()
+}
+
+fn time_ms(text: &str) -> Result<u64, String> {
+    let time = parse_time(text, &ZonedDateTime::now()).ok_or(
+        "write an age such as 90s, 1h30m or 2d, or a time such as 03:00, '2027-01-31 03:00' or \
+         2027-01-31T03:00:00Z",
+    )?;
+    Ok(u64::try_from(time.as_millisecond()).unwrap_or_default())
+}
+
+/// Times without an offset are local. One without a date is the latest such time.
+fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
+    if let Ok(time) = text.parse() {
+        return Some(time);
+    }
+    let zoned = if let Ok(time) = text.parse::<DateTime>() {
+        time.to_zoned_datetime(now.time_zone().clone()).ok()?
+    } else if text.contains(':') {
+        let time = format!("{text:0>5}").parse::<Time>().ok()?;
+        let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
+        day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
+    } else {
+        now.checked_sub(text.parse::<Span>().ok()?.abs()).ok()?
+    };
+    Some(zoned.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_ages_or_local() {
+        let now: ZonedDateTime = "2027-01-31T09:30:00+02:00[+02:00]".parse().unwrap();
+        for (text, expected) in [
+            ("1h30m", "2027-01-31T06:00:00Z"),
+            ("2d", "2027-01-29T07:30:00Z"),
+            ("03:00", "2027-01-31T01:00:00Z"),
+            ("3:00", "2027-01-31T01:00:00Z"),
+            ("23:00:05", "2027-01-30T21:00:05Z"),
+            ("2027-01-02", "2027-01-01T22:00:00Z"),
+            ("2027-01-02 03:00", "2027-01-02T01:00:00Z"),
+            ("2027-01-02T03:00:00Z", "2027-01-02T03:00:00Z"),
+        ] {
+            assert_eq!(parse_time(text, &now).unwrap().to_string(), expected, "{text}");
+        }
+        for text in ["", "3", "25:00", "yesterday", "99999y"] {
+            assert_eq!(parse_time(text, &now), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+"""Reads the history page by page. `history_query.rs` in `concoord-protocol` describes the calls."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import re
+import sys
+import time
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import TYPE_CHECKING, Any, Literal
+
+from concoord._block import refuse_in_block
+from concoord._concoord import history_page
+from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from typing_extensions import Self
+
+    from concoord._concoord import Client
+
+READ = "__concoordhistory__"
+
+START = "0.0"
+"""The position before all records."""
+
+FOLLOW_SECONDS = 0.2
+"""The pause between two queries that follow the history."""
+
+EPOCH = datetime.fromtimestamp(0, timezone.utc)
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryCaller:
+    """The client of a record. Replicas check its token, but not its host and program."""
+
+    token: str | None
+    """The name in its token; `None` for a client with the cluster key."""
+    host: str
+    program: str
+    session: int
+    sequence: int
+    """The number of the call in the session. The two records of a call that waited share it."""
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryRecord:
+    """Something that has happened to an object."""
+
+    position: str
+    """Its place in the history, which is the same on all replicas. `after` takes it."""
+    time: datetime
+    caller: HistoryCaller | None
+    kind: str
+    """`"call"`, `"inner_call"`, `"timer"`, `"wait_end"`, `"session_end"`, or another kind."""
+    class_name: str
+    name: str
+    method: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    status: Literal["returned", "raised", "refused", "waiting", "done", "closed", "expired"]
+    value: Any
+    """The result, the exception, or the reason for a refusal."""
+    parent: str | None
+    """The position of the record that encloses or has caused this one."""
+    undone: bool
+    """Whether a transaction or an atomic method around it has failed, so that it has no effect."""
+    cut: bool
+    """Whether long values are shortened. `"…"` stands for what is missing."""
+    unrecorded: bool
+    """Whether `concoord.unrecorded` has kept values out."""
+
+
+class History:
+    """Records of the history, for `for` or `async for`. It reads each page when it is needed.
+
+    A loop can continue after an exception, and then neither repeats nor skips a record.
+    """
+
+    complete_since: datetime | None
+    """From this time on, the replica has all records. It is `None` until a page was read."""
+
+    def __init__(
+        self,
+        client: Client,
+        selection: tuple[str | None, str | None, str | None],
+        *,
+        since: datetime | timedelta | None,
+        until: datetime | timedelta | None,
+        after: str | None,
+        limit: int | None,
+        follow: bool,
+    ) -> None:
+        """Select by class, name and token. `Session.history` explains the options."""
+        if not all(isinstance(text, str | None) for text in selection):
+            message = "name and token must be str"
+            raise TypeError(message)
+        if after is not None and not (isinstance(after, str) and re.fullmatch(r"\d+\.\d+", after)):
+            message = f"after must be the position of a record, such as '1200.3', not {after!r}"
+            raise ValueError(message)
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            message = f"limit must be None or a whole number from 0 on, not {limit!r}"
+            raise ValueError(message)
+        if follow and until is not None:
+            message = "follow excludes until"
+            raise ValueError(message)
+        self.complete_since = None
+        self._client = client.without_object()
+        self._selection = (*selection, _milliseconds(since), _milliseconds(until))
+        self._before: str | None = None
+        self._after = START if after is None and follow else after
+        self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
+        self._follows, self._pause = follow, 0.0
+        self._page: collections.deque[HistoryRecord] = collections.deque()
+
+    def __iter__(self) -> Self:
+        """Return the iterator itself."""
+        return self
+
+    def __next__(self) -> HistoryRecord:
+        """Return the next record."""
+        while self._left and not self._page:
+            time.sleep(self._pause)
+            with _reading():
+                page = self._client.call(READ, *self._arguments())
+            self._advance(page)
+        if not self._page:
+            raise StopIteration
+        return self._page.popleft()
+
+    def __aiter__(self) -> Self:
+        """Return the iterator itself."""
+        return self
+
+    async def __anext__(self) -> HistoryRecord:
+        """Return the next record, and let other tasks run while a page is read."""
+        import asyncio  # other programs start faster without it
+
+        from concoord._client.loop_calls import call
+
+        while self._left and not self._page:
+            arguments = self._arguments()
+            await asyncio.sleep(self._pause)
+            with _reading():
+                page = await call(self._client, READ, arguments, {})
+            # Another task may have read the same page meanwhile.
+            if arguments == self._arguments():
+                self._advance(page)
+        if not self._page:
+            raise StopAsyncIteration
+        return self._page.popleft()
+
+    def _arguments(self) -> tuple[Any, ...]:
+        return *self._selection, self._before, self._after, self._left
+
+    def _advance(self, page: bytes) -> None:
+        records, following, latest, is_lost, complete_since_ms, replica = history_page(page)
+        self.complete_since = _time(complete_since_ms)
+        for position, time_ms, caller, *rest in records:
+            who = caller and HistoryCaller(*caller)
+            self._page.append(HistoryRecord(position, _time(time_ms), who, *rest))
+        self._left -= len(records)
+        after = self._after
+        if after is None:
+            self._before, is_at_end = following, following is None
+        else:
+            self._after, is_at_end = following, following == latest
+        self._pause = FOLLOW_SECONDS if is_at_end else 0.0
+        if is_at_end and not self._follows:
+            self._left = 0
+        if is_lost:
+            message = (
+                f"the replica at {replica} lacks records after position {after}: its history is "
+                f"complete since {self.complete_since:%Y-%m-%d %H:%M:%S} UTC"
+            )
+            raise HistoryLostError(message)
+
+
+@contextlib.contextmanager
+def _reading() -> Iterator[None]:
+    refuse_in_block("reading the history")
+    try:
+        yield
+    except NoSuchMethodError:
+        message = "the replica keeps no history: it runs release 2.0"
+        raise NoHistoryError(message) from None
+
+
+def _time(milliseconds: int) -> datetime:
+    return EPOCH + timedelta(milliseconds=milliseconds)
+
+
+def _milliseconds(when: object) -> int | None:
+    """Convert a time, or an age."""
+    if when is None:
+        return None
+    if isinstance(when, timedelta):
+        when = datetime.now(timezone.utc) - when
+    if not isinstance(when, datetime):
+        message = f"since and until take a datetime, or an age as a timedelta, not {when!r}"
+        raise TypeError(message)
+    return max(0, (when.astimezone() - EPOCH) // timedelta(milliseconds=1))

@@ -1,0 +1,35 @@
+"""Reads the history of the object of a proxy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from concoord._client.existence import proxy_parts
+from concoord._client.history_records import History
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+
+
+def history(
+    proxy: object,
+    *,
+    token: str | None = None,
+    since: datetime | timedelta | None = None,
+    until: datetime | timedelta | None = None,
+    after: str | None = None,
+    limit: int | None = None,
+    follow: bool = False,
+) -> History:
+    """Return who has changed the object of a proxy, for `for` or `async for`, newest first.
+
+    >>> for record in concoord.history(alice, since=timedelta(hours=1)):
+    ...     print(record.time, record.method, record.args, record.value)
+
+    It needs the right `admin` on the object. `Session.history` explains the options.
+    """
+    client, class_name = proxy_parts(proxy)
+    selection = (class_name, client.name, token)
+    return History(
+        client, selection, since=since, until=until, after=after, limit=limit, follow=follow
+    )

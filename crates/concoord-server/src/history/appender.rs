@@ -1,0 +1,142 @@
+//! The thread that appends records to the history.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender};
+
+use concoord_core::format::history_block::OpenBlock;
+use concoord_protocol::history::{Position, Record, split};
+use concoord_protocol::history_query::Page;
+use tokio::sync::oneshot;
+
+use super::scanner::{Scan, Selection};
+use super::segments::{Block, Segment, Segments, complete_part};
+use crate::date::wall_ms;
+
+/// All records from one position up to another one.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) from: Position,
+    pub(super) until: Position,
+    pub(super) bytes: Vec<u8>,
+}
+
+pub(super) enum ToAppender {
+    Append(Records),
+    Read(Selection, oneshot::Sender<Page>),
+    /// Persist all records, and then send a message.
+    Sync(Sender<()>),
+    MakeRoom,
+    Stop,
+}
+
+/// The numbers that the driver and the thread share.
+#[derive(Default)]
+pub(super) struct Figures {
+    /// Bytes of records that wait for the thread.
+    pub(super) queued: AtomicUsize,
+    pub(super) bytes: AtomicU64,
+    pub(super) complete_since_ms: AtomicU64,
+    pub(super) failures: AtomicU64,
+}
+
+pub(super) struct Appender {
+    segments: Segments,
+    open: OpenBlock,
+    figures: Arc<Figures>,
+    /// Whether the last write has failed.
+    is_failing: bool,
+}
+
+impl Appender {
+    /// Reads the indexes of an earlier process.
+    pub(super) fn open(folder: Option<PathBuf>, limit: u64, figures: Arc<Figures>) -> Self {
+        let segments = Segments::open(folder, limit);
+        let open = OpenBlock::new(segments.until(), wall_ms());
+        let appender = Self { segments, open, figures, is_failing: false };
+        appender.publish();
+        appender
+    }
+
+    pub(super) fn run(mut self, requests: &Receiver<ToAppender>, scans: &Sender<Scan>) {
+        for request in requests {
+            match request {
+                ToAppender::Append(records) => {
+                    self.append(&records);
+                    self.figures.queued.fetch_sub(records.bytes.len(), Ordering::Relaxed);
+                }
+                ToAppender::Read(selection, reply) => {
+                    drop(scans.send(Scan { selection, segments: self.view(), reply }));
+                }
+                ToAppender::Sync(done) => {
+                    self.close_block(self.open.until);
+                    let synced = self.segments.sync();
+                    self.report(synced.err());
+                    done.send(()).unwrap_or_default();
+                }
+                ToAppender::MakeRoom => self.segments.trim(0),
+                ToAppender::Stop => return,
+            }
+            self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
+        }
+    }
+
+    fn append(&mut self, records: &Records) {
+        if records.from > self.open.until {
+            self.close_block(records.from);
+            self.publish();
+        }
+        for encoded in split(&records.bytes) {
+            // After a restart, the core reports records again.
+            let is_new = |record: &Record<'_>| record.position >= self.open.until;
+            let Some(record) = Record::decode(encoded).filter(is_new) else { continue };
+            if self.open.records().len() >= self.segments.block_bytes() {
+                self.open.until = record.position;
+                self.close_block(record.position);
+            }
+            self.open.push(&record, encoded);
+        }
+        self.open.until = self.open.until.max(records.until);
+    }
+
+    /// Moves the open block to the segments. The next one begins at that position.
+    fn close_block(&mut self, next: Position) {
+        if self.open.from == self.open.until && next == self.open.from {
+            return;
+        }
+        let closed = std::mem::replace(&mut self.open, OpenBlock::new(next, wall_ms()));
+        if closed.from == closed.until {
+            return;
+        }
+        let before = self.segments.bytes();
+        let pushed = self.segments.push(closed.index(), closed.records());
+        let has_changed = pushed.is_err() || self.is_failing || self.segments.bytes() <= before;
+        self.is_failing &= pushed.is_err();
+        self.report(pushed.err());
+        if has_changed {
+            self.publish();
+        }
+    }
+
+    fn report(&mut self, error: Option<std::io::Error>) {
+        let Some(error) = error else { return };
+        self.figures.failures.fetch_add(1, Ordering::Relaxed);
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!("the history can't be written, so it will have a gap: {error}");
+        }
+    }
+
+    /// Returns all blocks. The last segment has only a copy of the open one.
+    fn view(&self) -> Vec<Arc<Segment>> {
+        let open = Arc::new(Block::in_memory(self.open.index(), self.open.records()));
+        let open = Arc::new(Segment { blocks: vec![open], ..Segment::default() });
+        self.segments.all().cloned().chain([open]).collect()
+    }
+
+    fn publish(&self) {
+        let (_, since_ms) = complete_part(&self.view());
+        self.figures.complete_since_ms.store(since_ms, Ordering::Relaxed);
+        self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
+    }
+}

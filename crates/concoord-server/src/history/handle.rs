@@ -1,0 +1,163 @@
+//! The driver's side of the history.
+
+use std::cell::RefCell;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use concoord_protocol::history::{Batch, Position};
+use concoord_protocol::history_query::Page;
+use tokio::sync::{oneshot, watch};
+
+use super::appender::{Appender, Figures, Records, ToAppender};
+use super::scanner::{Scan, Selection};
+use crate::storage::delete_history;
+
+/// The default limit of the history in a data folder, and in memory.
+const DISK_BYTES: u64 = 256 << 20;
+const MEMORY_BYTES: u64 = 16 << 20;
+
+/// The least limit. A smaller one is raised to this.
+pub const HISTORY_BYTES_MIN: u64 = 256 << 10;
+
+/// The driver collects so many bytes of records before it wakes the thread, unless a tick comes first.
+const COLLECTED_BYTES: usize = 64 << 10;
+
+/// Maximum bytes of records that wait for the thread. Further ones are dropped.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+
+/// How long a checkpoint, or the end of the replica, waits for the history.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The driver's handle of the history. The threads end with it.
+pub(crate) struct History {
+    limit: u64,
+    /// Records that the thread has not got yet.
+    collected: RefCell<Records>,
+    /// The first position that the core has not reported yet.
+    until: watch::Sender<Position>,
+    figures: Arc<Figures>,
+    appender: Sender<ToAppender>,
+}
+
+/// The state of the history, for metrics.
+pub(crate) struct HistoryUsage {
+    pub(crate) limit: u64,
+    pub(crate) bytes: u64,
+    pub(crate) complete_since_ms: u64,
+    /// How often records were lost because of the disk.
+    pub(crate) failures: u64,
+}
+
+impl History {
+    /// Starts the threads. Without a folder, the history is in memory. A `limit` of 0
+    /// deletes it, and gives `None`.
+    pub(crate) fn start(folder: Option<PathBuf>, limit: Option<u64>) -> io::Result<Option<Self>> {
+        let limit = match limit {
+            Some(0) => {
+                folder.iter().for_each(|folder| delete_history(folder));
+                return Ok(None);
+            }
+            Some(limit) => limit.max(HISTORY_BYTES_MIN),
+            None if folder.is_some() => DISK_BYTES,
+            None => MEMORY_BYTES,
+        };
+        let figures = Arc::new(Figures::default());
+        let (appender, requests) = channel();
+        let (scans, to_scan): (_, Receiver<Scan>) = channel();
+        let shared = Arc::clone(&figures);
+        let thread = |name: &str| std::thread::Builder::new().name(name.into());
+        thread("history")
+            .spawn(move || Appender::open(folder, limit, shared).run(&requests, &scans))?;
+        thread("history-reader").spawn(move || to_scan.into_iter().for_each(Scan::answer))?;
+        let until = watch::Sender::new(Position::default());
+        Ok(Some(Self { limit, collected: RefCell::default(), until, figures, appender }))
+    }
+
+    /// Takes the next records of the core.
+    pub(crate) fn append(&self, batch: &Batch) {
+        if self.collected.borrow().until != batch.from {
+            self.flush();
+            self.collected.borrow_mut().from = batch.from;
+        }
+        let mut collected = self.collected.borrow_mut();
+        collected.until = batch.until;
+        collected.bytes.extend_from_slice(&batch.records);
+        let is_enough = collected.bytes.len() >= COLLECTED_BYTES;
+        drop(collected);
+        if is_enough {
+            self.flush();
+        }
+        self.until.send_replace(batch.until);
+    }
+
+    /// Passes the collected records to the thread.
+    pub(crate) fn flush(&self) {
+        let mut collected = self.collected.borrow_mut();
+        if collected.from == collected.until {
+            return;
+        }
+        let bytes = Vec::with_capacity(collected.bytes.len());
+        let empty = Records { from: collected.until, until: collected.until, bytes };
+        let records = std::mem::replace(&mut *collected, empty);
+        if self.figures.queued.load(Ordering::Relaxed) > QUEUED_BYTES_MAX {
+            self.figures.failures.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        self.figures.queued.fetch_add(records.bytes.len(), Ordering::Relaxed);
+        self.send(ToAppender::Append(records));
+    }
+
+    /// Returns a function for any thread that persists all flushed records. It blocks, but not for
+    /// long if the disk hangs.
+    pub(crate) fn syncer(&self) -> impl Fn() + Send + use<> {
+        let appender = self.appender.clone();
+        move || {
+            let (done, synced) = channel();
+            drop(appender.send(ToAppender::Sync(done)));
+            if synced.recv_timeout(SYNC_TIMEOUT).is_err() {
+                tracing::debug!("the history was not synced in time");
+            }
+        }
+    }
+
+    /// The disk is full: deletes old records, so that the log can continue.
+    pub(crate) fn make_room(&self) {
+        self.send(ToAppender::MakeRoom);
+    }
+
+    pub(crate) fn usage(&self) -> HistoryUsage {
+        let Figures { bytes, complete_since_ms, failures, .. } = &*self.figures;
+        let [bytes, complete_since_ms, failures] =
+            [bytes, complete_since_ms, failures].map(|it| it.load(Ordering::Relaxed));
+        HistoryUsage { limit: self.limit, bytes, complete_since_ms, failures }
+    }
+
+    /// Returns a page, once the history has all records of the entries up to `applied`. Returns
+    /// `None` if a thread has panicked.
+    pub(super) async fn read(&self, selection: Selection, applied: u64) -> Option<Page> {
+        self.until.subscribe().wait_for(|until| until.index > applied).await.ok()?;
+        self.flush();
+        // Records that were dropped must show as a gap now, not only when others follow.
+        let until = *self.until.borrow();
+        let (reply, page) = oneshot::channel();
+        self.send(ToAppender::Append(Records { from: until, until, bytes: Vec::new() }));
+        self.send(ToAppender::Read(selection, reply));
+        page.await.ok()
+    }
+
+    fn send(&self, request: ToAppender) {
+        // The replica continues if the thread has panicked.
+        drop(self.appender.send(request));
+    }
+
+    /// Persists all records, and ends the threads.
+    pub(crate) fn stop(&self) {
+        self.flush();
+        self.syncer()();
+        self.send(ToAppender::Stop);
+    }
+}

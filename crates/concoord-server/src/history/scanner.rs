@@ -1,0 +1,181 @@
+//! Finds the records of one page.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use concoord_auth::{Right, Rights};
+use concoord_core::format::history_block::{FilterKey, Index};
+use concoord_protocol::history::{Act, Position, Record, split};
+use concoord_protocol::history_query::{PAGE_RECORDS_MAX, Page, Query, following, previous};
+use concoord_protocol::operation::Operation;
+use tokio::sync::oneshot;
+
+use super::segments::{Block, Segment, complete_part};
+
+/// A page ends after so many blocks were read for it, or when it has so many bytes.
+const PAGE_BLOCKS_MAX: usize = 256;
+const PAGE_BYTES_MAX: usize = 512 << 10;
+
+/// A query, and what the replica knows about its classes and its client.
+#[derive(Default)]
+pub(super) struct Selection {
+    /// Its class has the present dotted name.
+    pub(super) query: Query,
+    /// The present name for each former name of a class.
+    pub(super) renamed: BTreeMap<String, String>,
+    /// `None` if the client may read all records.
+    pub(super) rights: Option<Rights>,
+}
+
+impl Selection {
+    /// Returns the present name of a class, and then its former ones.
+    fn names<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
+        let former = self.renamed.iter().filter(move |(_, present)| *present == class);
+        std::iter::once(class).chain(former.map(|(former, _)| former.as_str()))
+    }
+
+    /// Returns lists of keys. A block is of interest if it has a key of each list.
+    fn keys(&self) -> Vec<Vec<FilterKey>> {
+        let Query { class, name, token, .. } = &self.query;
+        let of_object = |class: FilterKey| name.as_ref().map_or(class, |name| class.object(name));
+        let objects =
+            class.as_ref().map(|it| self.names(it).map(FilterKey::class).map(of_object).collect());
+        objects
+            .into_iter()
+            .chain(token.as_ref().map(|token| vec![FilterKey::token(token)]))
+            .collect()
+    }
+
+    fn positions(&self) -> Range<Position> {
+        let end = Position { index: u64::MAX, number: u32::MAX };
+        self.query.after.map(following).unwrap_or_default()..self.query.before.unwrap_or(end)
+    }
+
+    fn times(&self) -> Range<u64> {
+        self.query.since_ms.unwrap_or_default()..self.query.until_ms.unwrap_or(u64::MAX)
+    }
+
+    /// Whether the ranges of a block overlap those of the query.
+    fn overlaps(&self, index: &Index) -> bool {
+        let (positions, times) = (self.positions(), self.times());
+        index.until > positions.start
+            && index.from < positions.end
+            && index.last_ms >= times.start
+            && index.first_ms < times.end
+    }
+
+    /// Returns the record with the present name of its class, if the client wants and may read it.
+    fn select<'a>(&'a self, record: Record<'a>) -> Option<Record<'a>> {
+        let Query { class: wanted, name, token, .. } = &self.query;
+        let Record { act, .. } = record;
+        if name.as_ref().is_some_and(|name| name != act.name) {
+            return None;
+        }
+        let class = self.renamed.get(act.class).map_or(act.class, String::as_str);
+        let allows = |rights: &Rights| {
+            let method = Operation::ReadHistory.method();
+            // An upgrade or a whole transaction belongs to no object.
+            !class.is_empty()
+                && self.names(class).any(|it| rights.allows(Right::Admin, it, act.name, method))
+        };
+        let is_selected = wanted.as_ref().is_none_or(|wanted| wanted == class)
+            && self.positions().contains(&record.position)
+            && self.times().contains(&record.time_ms)
+            && token.as_ref().is_none_or(|it| act.caller.and_then(|it| it.token()) == Some(it))
+            && self.rights.as_ref().is_none_or(allows);
+        is_selected.then_some(Record { act: Act { class, ..act }, ..record })
+    }
+}
+
+/// The work for one page.
+pub(super) struct Scan {
+    pub(super) selection: Selection,
+    pub(super) segments: Vec<Arc<Segment>>,
+    pub(super) reply: oneshot::Sender<Page>,
+}
+
+impl Scan {
+    pub(super) fn answer(self) {
+        if !self.reply.is_closed() {
+            let page = self.page();
+            drop(self.reply.send(page));
+        }
+    }
+
+    fn page(&self) -> Page {
+        let last = self.blocks().next_back().expect("there is an open block").1;
+        let latest = previous(last.index.until);
+        let mut records = Vec::new();
+        let (next, is_lost) = if let Some(after) = self.selection.query.after {
+            let next = self.collect(self.blocks(), &mut records).break_value().unwrap_or(latest);
+            // A position beyond the end is one of another cluster.
+            (Some(next), after > latest || self.has_gap(after, next))
+        } else {
+            (self.collect(self.blocks().rev(), &mut records).break_value(), false)
+        };
+        let (complete_from, complete_since_ms) = complete_part(&self.segments);
+        let (encoded_records, replica) = (records.into(), String::new());
+        Page { encoded_records, next, latest, is_lost, complete_from, complete_since_ms, replica }
+    }
+
+    fn blocks(&self) -> impl DoubleEndedIterator<Item = (&Segment, &Block)> {
+        self.segments.iter().flat_map(|it| it.blocks.iter().map(move |block| (&**it, &**block)))
+    }
+
+    /// Appends the selected records of these blocks. At a limit, it returns where to continue.
+    fn collect<'a>(
+        &self,
+        blocks: impl Iterator<Item = (&'a Segment, &'a Block)>,
+        to: &mut Vec<u8>,
+    ) -> ControlFlow<Position> {
+        let Self { selection, .. } = self;
+        let is_forward = selection.query.after.is_some();
+        let mut room = selection.query.limit.unwrap_or(usize::MAX).clamp(1, PAGE_RECORDS_MAX);
+        let keys = selection.keys();
+        let wanted = blocks.filter(|(_, Block { index, .. })| {
+            selection.overlaps(index)
+                && keys.iter().all(|any| any.iter().any(|key| index.may_have(*key)))
+        });
+        for (count, (segment, block)) in wanted.enumerate() {
+            if count == PAGE_BLOCKS_MAX {
+                let Index { from, until, .. } = block.index;
+                return ControlFlow::Break(if is_forward { previous(from) } else { until });
+            }
+            let Some(bytes) = segment.read(block) else { continue };
+            let records = split(&bytes).filter_map(Record::decode);
+            let mut records: Vec<_> = records.filter_map(|it| selection.select(it)).collect();
+            if !is_forward {
+                records.reverse();
+            }
+            for record in records {
+                record.append_to(to);
+                room -= 1;
+                if room == 0 || to.len() >= PAGE_BYTES_MAX {
+                    return ControlFlow::Break(record.position);
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Whether a position after `after`, and up to `last`, is in no intact block. A query that starts
+    /// before all positions starts with the first block in its time.
+    fn has_gap(&self, after: Position, last: Position) -> bool {
+        let last = last.min(previous(self.selection.positions().end));
+        let since_ms = self.selection.times().start;
+        let mut missing = Some(following(after)).filter(|_| after != Position::default());
+        for (_, block) in self.blocks() {
+            let Index { from, until, last_ms, .. } = block.index;
+            match missing {
+                None if last_ms < since_ms => {}
+                None => missing = Some(if block.is_intact() { until } else { from }),
+                Some(it) if block.is_intact() && (from..until).contains(&it) => {
+                    missing = Some(until);
+                }
+                Some(_) => {}
+            }
+        }
+        missing.is_some_and(|missing| missing <= last)
+    }
+}

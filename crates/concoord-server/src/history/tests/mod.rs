@@ -1,0 +1,235 @@
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use concoord_auth::{Right, Rights};
+use concoord_protocol::call::{CallId, Origin};
+use concoord_protocol::history::{Act, Batch, Caller, Kept, Position, Record};
+use concoord_protocol::history_query::{Page, Query};
+use concoord_protocol::message::EncodedOrigin;
+
+use super::handle::History;
+use super::scanner::Selection;
+
+const LIMIT: u64 = 1 << 20;
+
+fn start(folder: Option<&Path>) -> History {
+    History::start(folder.map(|it| it.join("history")), Some(LIMIT)).unwrap().unwrap()
+}
+
+fn position(index: u64) -> Position {
+    Position { index, number: 0 }
+}
+
+/// Appends one record for each entry. Its time and the name of its object are the index.
+fn append(history: &History, entries: Range<u64>) {
+    let origins = ["even", "odd"].map(|name| {
+        EncodedOrigin::new(&Origin { client_name: Some(name.into()), ..Origin::default() })
+    });
+    for index in entries {
+        let name = index.to_string();
+        let origin = &origins[index as usize % 2];
+        let act = Act {
+            class: if index < 100 { "old.Name" } else { "new.Name" },
+            name: &name,
+            caller: Some(Caller::new(CallId::default(), origin.as_bytes())),
+            arguments: Kept::Whole(&[0; 100]),
+            ..Act::default()
+        };
+        let mut records = Vec::new();
+        Record { position: position(index), time_ms: index, parent: None, act }
+            .append_to(&mut records);
+        let (from, until) = (position(index), position(index + 1));
+        history.append(&Batch { from, until, records: records.into() });
+    }
+}
+
+/// Returns the entries of all records for a query, and its last page with `is_lost` of any page.
+async fn read_as(history: &History, mut query: Query, rights: Option<Rights>) -> (Vec<u64>, Page) {
+    let (mut entries, mut is_lost) = (Vec::new(), false);
+    loop {
+        let renamed = [("old.Name".into(), "new.Name".into())].into();
+        let selection = Selection { query: query.clone(), renamed, rights: rights.clone() };
+        let page = history.read(selection, 0).await.unwrap();
+        assert!(page.records().all(|it| it.act.class == "new.Name"));
+        entries.extend(page.records().map(|it| it.position.index));
+        is_lost |= page.is_lost;
+        if !query.advance(&page) {
+            return (entries, Page { is_lost, ..page });
+        }
+    }
+}
+
+async fn read(history: &History, query: Query) -> (Vec<u64>, Page) {
+    read_as(history, query, None).await
+}
+
+fn after(index: u64) -> Query {
+    Query { after: Some(position(index)), ..Query::default() }
+}
+
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(folder.join("history")).unwrap();
+    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.sort_by_key(|path| path.file_name().unwrap().to_str().unwrap().parse::<u64>().unwrap());
+    files
+}
+
+fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(file).unwrap();
+    change(&mut bytes);
+    fs::write(file, bytes).unwrap();
+}
+
+fn all(entries: Range<u64>) -> Vec<u64> {
+    entries.collect()
+}
+
+#[tokio::test]
+async fn queries_select_by_object_class_token_time_and_position() {
+    let history = start(None);
+    append(&history, 1..3000);
+    let text = |text: &str| Some(text.to_owned());
+    let class = Query { class: text("new.Name"), limit: Some(700), ..Query::default() };
+    let newest_first: Vec<_> = (1..3000).rev().collect();
+    for (query, expected) in [
+        (class.clone(), newest_first),
+        (Query { after: Some(Position::default()), ..class.clone() }, all(1..3000)),
+        (Query { name: text("7"), ..class.clone() }, vec![7]),
+        (Query { name: text("2999"), ..class.clone() }, vec![2999]),
+        (Query { class: text("other.Name"), ..class.clone() }, vec![]),
+        (
+            Query { token: text("odd"), since_ms: Some(2995), ..class.clone() },
+            vec![2999, 2997, 2995],
+        ),
+        (Query { since_ms: Some(500), until_ms: Some(900), ..after(0) }, all(500..900)),
+        (Query { before: Some(position(3)), ..class.clone() }, vec![2, 1]),
+        (class.at(position(1500)), vec![1500]),
+    ] {
+        let (entries, page) = read(&history, query.clone()).await;
+        assert_eq!(entries, expected, "{query:?}");
+        assert_eq!(
+            (page.is_lost, page.complete_from, page.complete_since_ms),
+            (false, position(1), 1)
+        );
+    }
+}
+
+#[tokio::test]
+async fn client_sees_only_objects_for_which_it_is_admin_under_any_name_of_the_class() {
+    let history = start(None);
+    append(&history, 1..300);
+    let rights = [(Right::Admin, "old.Name/25*"), (Right::Call, "*"), (Right::Admin, "7.other")];
+    let rights = rights
+        .into_iter()
+        .fold(Rights::default(), |all, (right, pattern)| all.with(right, pattern.parse().unwrap()));
+    let (entries, _) = read_as(&history, after(0), Some(rights)).await;
+    assert_eq!(entries, [vec![25], all(250..260)].concat());
+}
+
+#[tokio::test]
+async fn history_stays_within_its_limit_while_ten_times_as_much_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    for folder in [None, Some(folder.path())] {
+        let history = start(folder);
+        // Each record has more than 128 bytes.
+        let (step, end) = (2048, 1 + 10 * LIMIT / 128);
+        for first in (1..end).step_by(step) {
+            append(&history, first..first + step as u64);
+            read(&history, Query::default().at(position(first))).await;
+            let sizes =
+                folder.into_iter().flat_map(files).map(|it| fs::metadata(it).unwrap().len());
+            let on_disk: u64 = sizes.map(|size| size.next_multiple_of(4096)).sum();
+            let bytes = history.usage().bytes;
+            assert!(on_disk <= bytes && bytes <= LIMIT, "{on_disk} on disk, {bytes} in all");
+        }
+        let (entries, page) = read(&history, after(1)).await;
+        assert!(page.is_lost, "the first records are deleted");
+        assert_eq!(entries, all(page.complete_from.index..end));
+        assert!(entries.len() as u64 * 140 > LIMIT * 3 / 4, "only {} are kept", entries.len());
+        assert_eq!(history.usage().complete_since_ms, page.complete_from.index);
+    }
+}
+
+#[tokio::test]
+async fn torn_end_is_restored_from_the_log_without_duplicates() {
+    for cut in [1, 200, 20_000] {
+        let folder = tempfile::tempdir().unwrap();
+        let history = start(Some(folder.path()));
+        append(&history, 1..1300);
+        history.stop();
+        // A power loss may leave zeros in place of what was not synced.
+        change(files(folder.path()).last().unwrap(), |bytes| {
+            bytes.iter_mut().rev().take(cut).for_each(|byte| *byte ^= 1);
+        });
+        let history = start(Some(folder.path()));
+        append(&history, 500..2000);
+        let (entries, page) = read(&history, after(0)).await;
+        assert_eq!((entries, page.is_lost, page.complete_from), (all(1..2000), false, position(1)));
+    }
+}
+
+#[tokio::test]
+async fn gap_is_reported_also_after_a_restart_and_older_records_stay() {
+    let folder = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let history = start(Some(folder.path()));
+        append(&history, 1..10);
+        append(&history, 20..30);
+        let (entries, page) = read(&history, after(5)).await;
+        assert_eq!(entries, [all(6..10), all(20..30)].concat());
+        assert_eq!(
+            (page.is_lost, page.complete_from, page.complete_since_ms),
+            (true, position(20), 20)
+        );
+        assert!(!read(&history, after(20)).await.1.is_lost);
+        assert!(read(&history, after(40)).await.1.is_lost, "this position is of another cluster");
+        history.stop();
+    }
+}
+
+#[tokio::test]
+async fn any_damage_shows_as_a_gap() {
+    // In a header, in a filter, and in records.
+    for at in [20, 70, 5000] {
+        let folder = tempfile::tempdir().unwrap();
+        let history = start(Some(folder.path()));
+        append(&history, 1..3000);
+        history.stop();
+        change(&files(folder.path())[1], |bytes| bytes[at] ^= 1);
+        let history = start(Some(folder.path()));
+        append(&history, 3000..3001);
+        let (entries, page) = read(&history, after(0)).await;
+        let complete = all(page.complete_from.index..3001);
+        assert!(page.is_lost && entries.ends_with(&complete), "byte {at}");
+        assert!(entries.starts_with(&all(1..100)) && entries.len() < 3000 && complete.len() > 1000);
+    }
+}
+
+#[tokio::test]
+async fn folder_that_cannot_be_written_only_loses_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let blocker = folder.path().join("history");
+    fs::write(&blocker, "").unwrap();
+    let history = start(Some(folder.path()));
+    append(&history, 1..1000);
+    assert!(read(&history, after(1)).await.1.is_lost && history.usage().failures > 0);
+    fs::remove_file(blocker).unwrap();
+    append(&history, 1000..2000);
+    let (entries, page) = read(&history, after(1000)).await;
+    assert_eq!((entries, page.is_lost), (all(1001..2000), false));
+}
+
+#[test]
+fn filter_rarely_claims_another_object() {
+    use concoord_core::format::history_block::{FilterKey, OpenBlock};
+
+    let mut block = OpenBlock::new(Position::default(), 0);
+    for name in 0..500 {
+        let act = Act { class: "a.B", name: &name.to_string(), ..Act::default() };
+        block.push(&Record { position: position(1), time_ms: 0, parent: None, act }, &[]);
+    }
+    let (index, class) = (block.index(), FilterKey::class("a.B"));
+    let claimed = (500..100_500).filter(|it| index.may_have(class.object(&it.to_string()))).count();
+    assert!(claimed < 200, "{claimed} of 100,000");
+}

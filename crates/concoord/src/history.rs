@@ -1,0 +1,75 @@
+//! The history: who has changed an object, when, and with which outcome.
+//!
+//! ```no_run
+//! use concoord::history::Query;
+//!
+//! # fn main() -> Result<(), concoord::Error> {
+//! let client = concoord::Client::connect("127.0.0.1:14000", concoord::Options::default())?;
+//! let (class, name) = (Some("Lock".into()), Some("deploy".into()));
+//! let mut query = Query { class, name, ..Query::default() };
+//! loop {
+//!     let page = client.history(&query)?;
+//!     for record in page.records() {
+//!         println!("{} {} {}", record.time_ms, record.act.method, record.act.outcome.word());
+//!     }
+//!     if !query.advance(&page) {
+//!         break;
+//!     }
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! To follow the history, set [`Query::after`] to [`Page::latest`], and pause where this loop ends.
+
+pub use concoord_protocol::call::{Origin, SessionId};
+pub use concoord_protocol::history::{
+    Act, Caller, InvalidPosition, Kept, Kind, Position, Record, Status,
+};
+use concoord_protocol::history_query::no_history;
+pub use concoord_protocol::history_query::{Page, Query, is_no_history};
+use concoord_protocol::operation::Operation;
+
+use crate::finding::options_for;
+use crate::{Client, Error, ObjectName, Refusal, Value, ValueError};
+
+const METHOD: &str = Operation::ReadHistory.method();
+
+impl Client {
+    /// Returns a page of the history of the replica that this client is connected to. It has all
+    /// calls that were answered before. The token needs the right `admin` on each object.
+    ///
+    /// # Errors
+    /// [`Error::Raised`] if the replica [keeps no history](is_no_history). See [`Error`] for others.
+    pub fn history(&self, query: &Query) -> Result<Page, Error> {
+        let (options, timeout) = (options_for(&ObjectName::default()), self.options().timeout);
+        page_of(self.call_as(&options, METHOD, &query.to_arguments(), timeout, &mut || false))
+    }
+}
+
+#[cfg(feature = "tokio")]
+impl crate::tokio::Client {
+    /// Returns a page of the history, as [`Client::history`] does, but within `timeout`.
+    ///
+    /// # Errors
+    /// As [`Client::history`].
+    pub async fn history(
+        &self,
+        query: &Query,
+        timeout: std::time::Duration,
+    ) -> Result<Page, Error> {
+        let options = options_for(&ObjectName::default());
+        page_of(self.call_as(&options, METHOD, &query.to_arguments(), timeout).await)
+    }
+}
+
+fn page_of(result: Result<Value, Error>) -> Result<Page, Error> {
+    if let Err(Error::Refusal(Refusal::NoSuchMethod { .. })) = result {
+        let text = "the replica keeps no history: it runs release 2.0";
+        return Err(Error::Raised(no_history(text.into())));
+    }
+    let page = result?.to().and_then(Page::decode);
+    page.ok_or_else(|| {
+        Error::Decode(ValueError::Malformed("a page of the history was expected".into()))
+    })
+}
