@@ -361,6 +361,9 @@ class AtomicHost(FencingHost):
             self._save(key)
             # No lock may go to a session that has ended.
             for session in self._objects.header(key[0]).ending if self._is_ending else ():
+                # With calls of `call_when_lost`, the sweep still comes here, and takes the note.
+                if not waits.lost_calls(session) and session in dict(waits.sessions()):
+                    Notes.add_session_end(key, session)
                 waits.end_session(session)
             return self.method(*key, method)(*arguments[0], **arguments[1])
 

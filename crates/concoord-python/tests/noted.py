@@ -1,0 +1,19 @@
+"""Classes for the tests of the notes that a worker takes for the history."""
+
+import concoord
+from concoord.threadingobject.dlock import DLock
+
+
+class Door:
+    def __init__(self):
+        self.lock = DLock()
+
+    def acquire(self, _concoord_command):
+        return self.lock.acquire(_concoord_command)
+
+    def take(self, value):
+        pass
+
+    @concoord.atomic
+    def pass_to(self, name, value):
+        concoord.get(Door, name).take(value)

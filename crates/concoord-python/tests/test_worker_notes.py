@@ -1,0 +1,41 @@
+"""The notes that a worker takes for the history: none is missing, and they stay few and small."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+import pytest
+from frames import WorkerProcess
+from test_stored_objects import WAKE, call, lost
+
+from concoord._host.store_host import SWEPT_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+DOOR = "noted.Door"
+
+
+@pytest.fixture
+def worker() -> Iterator[WorkerProcess]:
+    with WorkerProcess(DOOR) as worker:
+        worker.notes = []
+        yield worker
+
+
+def notes_of(worker: WorkerProcess, *steps) -> bytes:
+    """Return the encoded notes of these steps. Each is an entry."""
+    worker.notes = []
+    for step in steps:
+        worker.apply(step)
+    return b"".join(noted.notes for _, noted in worker.notes)
+
+
+def test_end_of_a_session_is_noted_if_an_inner_call_overtakes_the_sweep(worker) -> None:
+    names = [f"<{number:04}>" for number in range(SWEPT_MAX + 1)]
+    worker.apply(*(call(name, "acquire", session=2, of=DOOR) for name in names))
+    overtaking = call("first", "pass_to", names[-1], None, of=DOOR)
+    notes = notes_of(worker, lost(2), overtaking, overtaking, (WAKE,), (WAKE,))
+    # Each object has one end of the session, and the last one also has two inner calls.
+    assert re.findall(r"<\d+>", notes.decode("latin-1")) == [*names, names[-1], names[-1]]
