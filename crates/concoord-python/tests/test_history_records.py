@@ -9,6 +9,7 @@ import random
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -239,6 +240,17 @@ def test_calls_that_no_worker_has_run_have_no_arguments(session, new) -> None:
     new()
     (record,) = new.records
     assert (record.method, record.status, record.args) == ("crash", "refused", ())
+
+
+def test_upgrade_names_the_classes() -> None:
+    with Cluster(1, [Vault, Safe]) as cluster:
+        command = [*CONCOORD, "upgrade", "noted.Door", "--remove", "vault.Safe"]
+        subprocess.run([*command, "-b", cluster.address], cwd=Path(__file__).parent, check=True)
+        with contextlib.closing(concoord.Session(cluster.address)) as session:
+            (record,) = session.history()
+    assert (record.kind, record.status) == ("upgrade", "returned")
+    assert sorted(record.value.pop("classes")) == ["noted.Door", "vault.Vault"]
+    assert record.value == {"removed": ["vault.Safe"], "renamed": {}}
 
 
 def test_unrecorded_changes_nothing_in_unit_tests() -> None:
