@@ -22,6 +22,8 @@ def unrecorded(target: F) -> F:
 
     The history still shows who has called it, and when. The mark also covers what the method calls
     through `concoord.get`, and methods that override it. On a class, it marks all methods.
+
+    Clients that `watch` the object still get the arguments.
     """
     function: Any = getattr(target, "__func__", target)
     if not callable(function):
