@@ -2,17 +2,20 @@
 
 import { $, show } from "./dom.js";
 
-/** Only pages of the same origin can use this channel. */
-const tabs = new BroadcastChannel("token");
+/** A reverse proxy may serve the gateways of several clusters under one origin. Each has its own token. */
+const KEY = `token ${new URL(".", location.href).pathname}`;
 
-export const token = () => sessionStorage.token;
+/** Only pages of the same origin can use this channel. */
+const tabs = new BroadcastChannel(KEY);
+
+export const token = () => sessionStorage[KEY];
 
 /** Has the event "change". */
 export const tokenEvents = new EventTarget();
 
 function setToken(text, reason = "") {
-  if (text) sessionStorage.token = text;
-  else delete sessionStorage.token;
+  if (text) sessionStorage[KEY] = text;
+  else delete sessionStorage[KEY];
   show($("#sign-in-error"), reason);
   tokenEvents.dispatchEvent(new Event("change"));
 }

@@ -66,6 +66,19 @@ def test_console_asks_for_a_token_and_then_opens_the_pasted_address(api: Api) ->
         expect(page.locator("body")).not_to_contain_text("Ada has 7")
 
 
+def test_gateway_under_another_path_of_the_origin_does_not_get_the_token(page: Page) -> None:
+    expect(page.locator("#health")).to_contain_text("Serving")
+    page.context.route(
+        "**/other/**",
+        lambda route: route.fulfill(
+            response=route.fetch(url=route.request.url.replace("/other/", "/"))
+        ),
+    )
+    for tab in (page.context.new_page(), page):
+        tab.goto("/other/")
+        expect(tab.get_by_label("Token")).to_be_focused()
+
+
 def test_table_has_a_search_and_pages_that_survive_back_and_reload(api: Api, page: Page) -> None:
     counts = {it["short_name"]: it["objects"] for it in api.ask("GET", "classes")}
     assert counts["Account"] >= 60
