@@ -64,6 +64,8 @@ addEventListener("hashchange", () => {
   focusPage();
 });
 addEventListener("keydown", (event) => {
+  // A key that is held down must not repeat a call.
+  if (event.key === "Enter" && event.repeat) event.preventDefault();
   if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input") || !token()) return;
   event.preventDefault();
   if ($("#search")) $("#search").focus();

@@ -2,10 +2,10 @@
 
 import { loadApi } from "./classes.js";
 import { element, show } from "./dom.js";
-import { poll, request } from "./gateway.js";
+import { explainCall, poll, request } from "./gateway.js";
 import { tokenEvents } from "./token.js";
 import { value } from "./values.js";
-import { empty, Panel } from "./widgets.js";
+import { empty, isRepeated, Panel } from "./widgets.js";
 
 /** Browsers run the timers of hidden tabs only once a minute. */
 const SESSION_TTL = 90;
@@ -50,12 +50,13 @@ function createForm({ path, description, requestBody }, api, send) {
   const report = (className, ...content) => show(Object.assign(output, { className }), content);
   const cancel = element("button", { type: "button", hidden: true }, "Cancel");
   const method = path.split("/").pop();
+  const submit = element("button", { onclick: (click) => !isRepeated(click) }, `Call ${method}`);
   const form = element(
     "form",
     {},
     element("p.muted", {}, description.split("\n\n")[0].replace(/\s+/g, " ")),
     inputs.map((input) => element("label", {}, input.name, input)),
-    element("div.actions", {}, element("button", {}, `Call ${method}`), cancel),
+    element("div.actions", {}, submit, cancel),
     output,
   );
   form.onsubmit = async (event) => {
@@ -71,8 +72,9 @@ function createForm({ path, description, requestBody }, api, send) {
       const { result } = await send(path, isList ? inputs[0].value : `{${fields}}`, controller.signal);
       report("", "→ ", value(result));
     } catch (error) {
-      report("bad", controller.signal.aborted ? "cancelled; the call may have run" : explain(error));
+      report("bad", controller.signal.aborted ? "cancelled; the call may have run" : explainCall(error));
     }
+    if (document.activeElement === cancel) submit.focus();
     cancel.hidden = true;
   };
   const names = inputs.map((input) => input.name).join(", ");
@@ -83,8 +85,6 @@ function createForm({ path, description, requestBody }, api, send) {
     form,
   );
 }
-
-const explain = ({ kind, message }) => (kind === "no-answer" ? `${message} The call may have run.` : message);
 
 /** Returns the JSON types that a schema allows. A decimal is better sent as a text. */
 function typesOf(schema, api) {

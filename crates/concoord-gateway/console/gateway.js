@@ -19,6 +19,10 @@ export class Problem extends Error {
   }
 }
 
+/** Returns the message for a call that has failed. */
+export const explainCall = ({ kind, message }) =>
+  kind === "no-answer" ? `${message} The call may have run.` : message;
+
 /** Sends a request with the token. Returns the JSON of the reply, or throws a Problem. */
 export async function request(method, path, { query = {}, headers = {}, ...options } = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);

@@ -1,11 +1,11 @@
 // The page of a job, and what the lists of jobs share with it.
 
 import { address, nameOf } from "./addresses.js";
-import { element, show } from "./dom.js";
+import { element, plain, show } from "./dom.js";
 import { moment, relative } from "./format.js";
-import { poll, read, request } from "./gateway.js";
+import { explainCall, poll, read, request } from "./gateway.js";
 import { timeline } from "./timeline.js";
-import { badge, empty, facts, link, muted, needs, pageHeading, Panel } from "./widgets.js";
+import { badge, empty, facts, isRepeated, link, muted, needs, pageHeading, Panel } from "./widgets.js";
 
 export const CLASS = "concoord.object.jobs.Jobs";
 
@@ -60,11 +60,18 @@ export function jobPage({ queue = "", id = "" }, signal) {
   return [element("div.title", {}, pageHeading(trail, nameOf(id)), state), notice, summary.node, steps.node];
 }
 
+/** The addresses of the jobs whose retry or cancel has no answer yet. */
+const pending = new Set();
+
 /** Returns the button that retries or cancels a job. `notice` gets an error. */
 export function actionOf(queue, { id, state }, notice, onDone) {
   const { method } = STATES[state];
-  const onclick = async () => {
-    if (method === "cancel" && !confirm("Cancel this job? A step that is running may still take effect.")) return;
+  const onclick = async (click) => {
+    const job = address("job", { queue, id });
+    if (isRepeated(click) || pending.has(job)) return;
+    const question = `Cancel the job ${plain(id)}? A step that is running may still take effect.`;
+    if (method === "cancel" && !confirm(question)) return;
+    pending.add(job);
     try {
       const { result } = await request("POST", `call/${CLASS}/${method}`, {
         query: { name: queue },
@@ -72,8 +79,9 @@ export function actionOf(queue, { id, state }, notice, onDone) {
       });
       show(notice, !result && `The job is no longer ${state}.`);
     } catch (problem) {
-      show(notice, problem.kind === "missing-right" ? needs("This", "--call") : problem.message);
+      show(notice, problem.kind === "missing-right" ? needs("This", "--call") : explainCall(problem));
     }
+    pending.delete(job);
     onDone();
   };
   const label = method === "retry" ? "Retry" : "Cancel";

@@ -7,6 +7,9 @@ export const muted = (...content) => element("span.muted", {}, ...content);
 export const empty = (...content) => element("p.empty", {}, ...content);
 export const link = (href, ...content) => element("a", { href }, ...content);
 
+/** Whether a click is not the first of a double click. A call is often answered between the two. */
+export const isRepeated = (click) => click.detail > 1;
+
 /** Returns a text in which line breaks are meant as such. */
 export const lines = (text) => text.split("\n").map((line) => element("span.line", {}, line));
 

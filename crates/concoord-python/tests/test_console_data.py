@@ -230,6 +230,23 @@ def test_texts_of_users_stay_text_and_forms_call_the_object_of_the_page(
     expect(panel(page, "Holders and waiters")).to_contain_text(re.compile("holder.*console"))
 
 
+def test_double_click_and_held_key_call_once(api: Api, page: Page) -> None:
+    page.goto(object_address("bank.Account", "once"))
+    page.get_by_text("deposit(amount)").click()
+    form = page.locator("details[open]")
+    form.get_by_label("amount").fill("5")
+    for _ in range(2):
+        page.keyboard.down("Enter")
+        expect(form.locator("output")).to_have_text("→ 5")
+    page.keyboard.up("Enter")
+    form.get_by_role("button", name="Call deposit").hover()
+    for click_count in (1, 2):
+        page.mouse.down(click_count=click_count)
+        page.mouse.up(click_count=click_count)
+        expect(form.locator("output")).to_have_text("→ 10")
+    assert call(api, "once", "deposit", 0) == 10
+
+
 def test_token_without_admin_sees_what_it_may_read(api: Api) -> None:
     viewer = Api(api.url, token("viewer", "--read", "Account/page-1*"))
     assert {it["objects"] for it in viewer.ask("GET", "classes")} == {None}
