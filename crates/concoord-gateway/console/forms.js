@@ -3,7 +3,7 @@
 import { loadApi } from "./classes.js";
 import { element, show } from "./dom.js";
 import { explainCall, poll, request } from "./gateway.js";
-import { tokenEvents } from "./token.js";
+import { token, tokenEvents } from "./token.js";
 import { value } from "./values.js";
 import { empty, isRepeated, Panel } from "./widgets.js";
 
@@ -13,7 +13,7 @@ const RENEW_MS = 10_000;
 /** `concoord dev` changes the methods whenever a file is saved. */
 const FORMS_LIFETIME_MS = 4000;
 
-/** The id of the session that holds the console's locks, once a call has needed one. */
+/** The session that holds the console's locks, once a call has needed one: its `id`, and its token. */
 let session = null;
 
 /** Returns the forms for an object. `onCall` runs after each call. */
@@ -104,20 +104,26 @@ function toJson(text, types) {
 }
 
 async function call(path, name, body, signal) {
-  const headers = session ? { "Concoord-Session": session } : {};
+  const headers = session ? { "Concoord-Session": session.id } : {};
   try {
     return await request("POST", path, { query: { name }, headers, body, signal });
   } catch (error) {
     if (error.kind === "session-ended") session = null;
     if (error.kind !== "session-required") throw error;
-    const settings = JSON.stringify({ ttl: SESSION_TTL, label: "console" });
-    ({ session } = await request("POST", "sessions", { body: settings }));
+    const [settings, sent] = [JSON.stringify({ ttl: SESSION_TTL, label: "console" }), token()];
+    const opened = await request("POST", "sessions", { body: settings, signal });
+    // Another form may have opened one meanwhile, and may hold a lock with it.
+    session ??= { id: opened.session, sent };
     return call(path, name, body, signal);
   }
 }
 
-// A session belongs to one token.
-tokenEvents.addEventListener("change", () => (session = null));
+function closeSession() {
+  if (session) request("DELETE", `sessions/${session.id}`, { sent: session.sent, keepalive: true }).catch(() => {});
+  session = null;
+}
+
+tokenEvents.addEventListener("change", closeSession);
+addEventListener("pagehide", closeSession);
 // If the session has ended, the next call reports that.
-setInterval(() => session && request("PUT", `sessions/${session}`).catch(() => {}), RENEW_MS);
-addEventListener("pagehide", () => session && request("DELETE", `sessions/${session}`, { keepalive: true }));
+setInterval(() => session && request("PUT", `sessions/${session.id}`).catch(() => {}), RENEW_MS);

@@ -23,10 +23,9 @@ export class Problem extends Error {
 export const explainCall = ({ kind, message }) =>
   kind === "no-answer" ? `${message} The call may have run.` : message;
 
-/** Sends a request with the token. Returns the JSON of the reply, or throws a Problem. */
-export async function request(method, path, { query = {}, headers = {}, ...options } = {}) {
+/** Sends a request with a token, `sent`. Returns the JSON of the reply, or throws a Problem. */
+export async function request(method, path, { query = {}, headers = {}, sent = token(), ...options } = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
-  const sent = token();
   let response, json;
   try {
     const authorized = { method, headers: { Authorization: `Bearer ${sent}`, ...headers }, ...options };

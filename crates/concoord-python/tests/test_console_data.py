@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 from browser import check_phone, console, gateway, object_address, panel, rows, token
 from cluster import Cluster
-from dev import Api
+from dev import Api, until
 from playwright.sync_api import expect
 
 if TYPE_CHECKING:
@@ -228,6 +228,8 @@ def test_texts_of_users_stay_text_and_forms_call_the_object_of_the_page(
     page.get_by_text("acquire(blocking, timeout)").click()
     page.get_by_role("button", name="Call acquire").click()
     expect(panel(page, "Holders and waiters")).to_contain_text(re.compile("holder.*console"))
+    page.get_by_role("button", name="Sign out").click()
+    until(lambda: api.ask("GET", "locks") == [])
 
 
 def test_double_click_and_held_key_call_once(api: Api, page: Page) -> None:
