@@ -15,7 +15,7 @@ const PAGE_ROWS = 25;
 const ATTRIBUTES_MAX = 4;
 /** The last change is looked for among so many records. */
 const RECORDS_MAX = 5;
-/** The history tells which rows have changed. Without it, all are read again after this time. */
+/** The history tells which rows have changed. A row without one is read again after this time. */
 const ROW_LIFETIME_MS = 5000;
 
 /** The address of the previous page, by the address of a page. The cluster lists only forward. */
@@ -73,14 +73,15 @@ export class ObjectTable {
     const keys = new Set(page?.records.map(keyOf));
     for (const [key, row] of this.#rows) {
       const isOld = performance.now() - row.at > ROW_LIFETIME_MS;
-      row.isStale ||= page && !isBehind ? keys.has(key) : isOld;
+      row.isStale ||= page && !isBehind && row.hasHistory ? keys.has(key) : isOld;
     }
     // On a busy class, the cursor moves on only when all rows are read again.
     if (!isBehind || [...this.#rows.values()].every((row) => row.isStale)) this.#latest = page?.latest ?? null;
   }
 
   async #load(object) {
-    if (this.#rows.get(keyOf(object))?.isStale === false) return;
+    const { isStale = true, hasHistory = true } = this.#rows.get(keyOf(object)) ?? {};
+    if (!isStale) return;
     const row = { isStale: false, at: performance.now() };
     if (this.#showsState && this.#query.class && findClass(object.class)?.built_in === false) {
       row.state = await read(statePath(object.class), { name: object.name }, this.#signal).catch((problem) => {
@@ -89,7 +90,9 @@ export class ObjectTable {
       });
     }
     if (!row.state) row.description = await describe(object, this.#signal);
-    const page = this.#latest && (await readPage(object, RECORDS_MAX, this.#signal).catch(nullWithoutHistory));
+    const page =
+      this.#latest && hasHistory ? await readPage(object, RECORDS_MAX, this.#signal).catch(nullWithoutHistory) : null;
+    row.hasHistory = page !== null;
     row.change = page?.records.find(isChange);
     this.#rows.set(keyOf(object), row);
     this.#draw();

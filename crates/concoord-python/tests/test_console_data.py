@@ -256,6 +256,8 @@ def test_token_without_admin_sees_what_it_may_read(api: Api) -> None:
         page.goto(f"/#token={viewer.token}")
         panel(page, "Classes").get_by_role("link", name="Account").click()
         expect(rows(page)).to_have_text([f"page-{it}Ada has {it}" for it in range(10, 20)])
+        call(api, "page-13", "deposit", 100)
+        expect(rows(page).nth(3)).to_contain_text("Ada has 113")
         page.get_by_role("link", name="page-12").click()
         expect(page.locator("main")).to_contain_text("Ada has 12")
         for title in ("State", "History"):
