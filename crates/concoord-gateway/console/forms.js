@@ -12,6 +12,8 @@ const SESSION_TTL = 90;
 const RENEW_MS = 10_000;
 /** `concoord dev` changes the methods whenever a file is saved. */
 const FORMS_LIFETIME_MS = 4000;
+/** A longer result would freeze the tab, so it is shown as JSON and cut. */
+const RESULT_CHARS_MAX = 20_000;
 
 /** The session that holds the console's locks, once a call has needed one: its `id`, and its token. */
 let session = null;
@@ -70,7 +72,8 @@ function createForm({ path, description, requestBody }, api, send) {
     report("muted", "waiting…");
     try {
       const { result } = await send(path, isList ? inputs[0].value : `{${fields}}`, controller.signal);
-      report("", "→ ", value(result));
+      const json = JSON.stringify(result);
+      report("", "→ ", json.length > RESULT_CHARS_MAX ? `${json.slice(0, RESULT_CHARS_MAX)}…` : value(result));
     } catch (error) {
       report("bad", controller.signal.aborted ? "cancelled; the call may have run" : explainCall(error));
     }
