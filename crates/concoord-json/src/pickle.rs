@@ -15,8 +15,8 @@ use num_bigint::BigInt;
 pub use self::field_names::FieldNames;
 pub use self::tree::Tree;
 
-/// Maximum bytes of the name of a module or a class.
-const NAME_BYTES_MAX: usize = 4096;
+/// Maximum bytes of the name of a module, a class or an attribute. Each instance repeats these.
+const NAME_BYTES_MAX: usize = 512;
 
 /// The objects in a pickle. They may refer to each other in cycles.
 #[derive(Debug)]
@@ -44,9 +44,19 @@ enum Object<'a> {
     List(Vec<Id>),
     /// Keys and values in turn.
     Dict(Vec<Id>),
-    /// The dotted name of a class or a function.
-    Global(String),
+    /// The module and the name of a class or a function.
+    Global(&'a str, &'a str),
+    /// A class that `copyreg.add_extension` has numbered.
+    Extension(u64),
     Instance(Box<Instance>),
+}
+
+impl<'a> Object<'a> {
+    /// Returns a text that is short enough for a name.
+    fn name(&self) -> Option<&'a str> {
+        let Self::Str(name) = *self else { return None };
+        if name.len() <= NAME_BYTES_MAX { str::from_utf8(name).ok() } else { None }
+    }
 }
 
 /// The result of a call, and what was done to it.
@@ -118,6 +128,15 @@ impl<'a> Pickle<'a> {
     #[must_use]
     pub fn int(&self, id: Id) -> Option<i64> {
         if let Object::Int(int) = self.get(id) { Some(*int) } else { None }
+    }
+
+    /// Returns the dotted name of a class or a function.
+    fn global(&self, id: Id) -> Option<String> {
+        if let Object::Extension(number) = self.get(id) {
+            return Some(format!("copyreg.{number}"));
+        }
+        let Object::Global(module, name) = self.get(id) else { return None };
+        Some(format!("{module}.{name}"))
     }
 
     fn instance(&self, id: Id) -> Option<&Instance> {
@@ -195,18 +214,16 @@ impl<'a> Machine<'a> {
             b'}' => Object::Dict(Vec::new()),
             // STACK_GLOBAL
             0x93 => {
-                let names = self.last(2)?.into_iter().map(|id| {
-                    let Object::Str(name) = self.objects.get(id.0)? else { return None };
-                    str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)
-                });
-                Object::Global(names.collect::<Option<Vec<_>>>()?.join("."))
+                let (name, module) = (self.stack.pop()?, self.stack.pop()?);
+                let [module, name] = [module, name].map(|id| self.objects.get(id.0)?.name());
+                Object::Global(module?, name?)
             }
-            // EXT1, EXT2, EXT4: a class that `copyreg.add_extension` has numbered.
-            0x82..=0x84 => Object::Global(format!("copyreg.{}", self.number(1 << (code - 0x82))?)),
+            0x82..=0x84 => Object::Extension(self.number(1 << (code - 0x82))?), // EXT1, EXT2, EXT4
             // REDUCE, NEWOBJ, NEWOBJ_EX
             b'R' | 0x81 | 0x92 => {
                 let kwargs = if code == 0x92 { Some(self.stack.pop()?) } else { None };
                 let (args, class) = (self.stack.pop()?, self.stack.pop()?);
+                let Object::Tuple(_) = self.objects.get(args.0)? else { return None };
                 let (is_new, items, entries) = (code != b'R', Vec::new(), Vec::new());
                 let instance =
                     Instance { class, is_new, args, kwargs, state: None, items, entries };

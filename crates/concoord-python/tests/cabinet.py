@@ -61,6 +61,13 @@ class Link:
         self.rest = rest
 
 
+class Twin:
+    def __init__(self, shared):
+        self.__dict__ = shared
+
+    __setstate__ = __init__
+
+
 def samples() -> dict:
     zone = datetime.timezone(datetime.timedelta(hours=-2, minutes=-30))
     return {
@@ -112,6 +119,10 @@ class Cabinet:
             self.chain = Link(self.chain)
         for _ in range(60):
             self.doubled = [self.doubled, self.doubled]
+
+    def multiply(self, count):
+        shared = {f"n{number}": number for number in range(count)}
+        self.rows, self.twins = [[0] * count] * count, [Twin(shared) for _ in range(count)]
 
     def remind(self, secret):
         concoord.call_later(3600, "fill", secret, loud=True)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROOT = Path(__file__).parents[3]
-DEPTH = 5000
+DEPTH, WIDTH = 5000, 2000
 LARGE = {f"k{number}": f"{number:03}" * 10_000 for number in range(50)}
 """The items of a map that takes several parts of a backup."""
 
@@ -42,6 +42,7 @@ def address() -> Iterator[str]:
         cabinets(name="large", session=session).inflate()
         cabinets(name="large", session=session).remind("secret")
         cabinets(name="deep", session=session).entangle(DEPTH)
+        cabinets(name="wide", session=session).multiply(WIDTH)
         concoord.proxy_for(Packed)(name="p", session=session).add(1)
         fill_built_in(session)
         yield cluster.address
@@ -167,6 +168,14 @@ def test_cycles_and_deep_or_multiplied_values_become_references(lines: list[dict
     for level in range(60):
         state["doubled"] = followed(state["doubled"])[level % 2]
     assert followed(state["doubled"]) == [0]
+
+
+def test_wide_values_that_many_others_share_become_references(lines: list[dict]) -> None:
+    (wide,) = of(lines, "Cabinet", "wide")
+    assert len(json.dumps(wide)) < WIDTH**2 / 2
+    rows, twins = wide["state"]["rows"], wide["state"]["twins"]
+    assert rows[0] == wide["refs"][rows[-1]["$ref"]] == [0] * WIDTH
+    assert twins[0] == {"$class": "cabinet.Twin", **wide["refs"][twins[-1]["$state"]["$ref"]]}
 
 
 def test_items_of_built_in_containers_follow_their_object(lines: list[dict]) -> None:

@@ -13,14 +13,14 @@ use crate::complete::fields;
 const MODEL_PARTS: [&str; 3] = ["__dict__", "__pydantic_extra__", "__pydantic_private__"];
 
 impl<'a> Tree<'a> {
-    pub(super) fn instance(&mut self, instance: &Instance) -> Value {
+    pub(super) fn instance(&mut self, id: Id, instance: &Instance) -> Value {
         let Instance { is_new, kwargs, state, ref items, ref entries, .. } = *instance;
-        let (class, args) = (self.class_name(instance.class), self.pickle.items(instance.args));
-        if let Some(value) = self.standard(&class, args, instance) {
+        let (class, args) = (self.class_name(instance.class), self.inline(id, instance.args));
+        if let Some(value) = args.and_then(|args| self.standard(&class, args, instance)) {
             return value;
         }
         let is_exception = class.ends_with("Error") || class.ends_with("Exception");
-        if state.is_none() && kwargs.is_none() && !is_exception {
+        if let Some(args) = args.filter(|_| state.is_none() && kwargs.is_none() && !is_exception) {
             match (args, items.as_slice(), entries.as_slice()) {
                 // A member of an enum, a `Decimal`, a `Counter` and the like.
                 ([value], [], []) => return self.value(*value),
@@ -31,20 +31,20 @@ impl<'a> Tree<'a> {
             }
         }
         if let (Some(names), Some(state)) = (self.field_names.get(&class), state)
-            && let Object::List(values) = self.pickle.get(state)
-            && names.len() == values.len()
+            && matches!(self.pickle.get(state), Object::List(it) if it.len() == names.len())
+            && let Some(values) = self.inline(id, state)
         {
             let values = values.iter().map(|value| self.value(*value));
             return fields(&class, names.iter().cloned().zip(values).collect());
         }
         let mut all = Vec::new();
-        let dicts = state.map(|state| self.attribute_dicts(state).ok_or(state));
+        let dicts = state.map(|state| self.attribute_dicts(id, state).ok_or(state));
         for [name, value] in dicts.iter().flatten().flatten().flat_map(|it| it.as_chunks().0) {
             all.push((self.pickle.text(*name).unwrap_or_default().into(), self.value(*value)));
         }
         let others = [
             ("$state", dicts.and_then(Result::err).map(|state| self.value(state))),
-            ("$args", (!args.is_empty()).then(|| self.list(args))),
+            ("$args", args.is_none_or(|it| !it.is_empty()).then(|| self.value(instance.args))),
             ("$kwargs", kwargs.map(|kwargs| self.value(kwargs))),
             ("$items", (!items.is_empty()).then(|| self.list(items))),
             ("$entries", (!entries.is_empty()).then(|| self.dict(entries))),
@@ -54,15 +54,15 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the entries of the dicts with the attributes; `None` if the state has another form.
-    fn attribute_dicts(&self, state: Id) -> Option<Vec<&'a [Id]>> {
+    fn attribute_dicts(&mut self, owner: Id, state: Id) -> Option<Vec<&'a [Id]>> {
         let pickle = self.pickle;
-        let named = |id| {
+        let mut named = |id| {
             let object = pickle.get(id);
-            let Object::Dict(entries) = object else {
+            let Object::Dict(_) = object else {
                 return matches!(object, Object::None).then_some(&[][..]);
             };
-            let is_name = |key: &Id| pickle.text(*key).is_some_and(|key| !key.starts_with('$'));
-            entries.iter().step_by(2).all(is_name).then_some(entries.as_slice())
+            let is_name = |key: &Id| pickle.get(*key).name().is_some_and(|it| !it.starts_with('$'));
+            self.inline(owner, id).filter(|entries| entries.iter().step_by(2).all(is_name))
         };
         // The `__dict__` and the slots.
         if let Object::Tuple(parts) = pickle.get(state)
@@ -74,22 +74,21 @@ impl<'a> Tree<'a> {
             return names.all(|name| seen.insert(pickle.text(*name))).then(|| dicts.into());
         }
         let entries = named(state)?;
-        if self.entry(entries, "__pydantic_fields_set__").is_none() {
+        let entry = |key| {
+            let mut entries = entries.as_chunks().0.iter();
+            entries.find(|[known, _]| pickle.text(*known) == Some(key)).map(|[_, value]| *value)
+        };
+        if entry("__pydantic_fields_set__").is_none() {
             return Some(vec![entries]);
         }
-        MODEL_PARTS.iter().filter_map(|key| self.entry(entries, key)).map(named).collect()
-    }
-
-    fn entry(&self, entries: &[Id], key: &str) -> Option<Id> {
-        let mut entries = entries.as_chunks().0.iter();
-        entries.find(|[known, _]| self.pickle.text(*known) == Some(key)).map(|[_, value]| *value)
+        MODEL_PARTS.into_iter().filter_map(entry).map(named).collect()
     }
 
     /// A class may itself be the result of a call, as `Page[Item]` is. Its first argument names it.
     fn class_name(&self, id: Id) -> String {
         let first = |call: &Instance| self.pickle.items(call.args).first().copied();
         let id = self.pickle.instance(id).and_then(first).unwrap_or(id);
-        if let Object::Global(name) = self.pickle.get(id) { name.clone() } else { "?".into() }
+        self.pickle.global(id).unwrap_or_else(|| "?".into())
     }
 
     /// Converts an instance of the standard library.
@@ -98,8 +97,8 @@ impl<'a> Tree<'a> {
         let bytes =
             || if let Object::Bytes(it) = pickle.get(*args.first()?) { Some(*it) } else { None };
         if class == "uuid.UUID" {
-            let Value::Map(state) = self.value(instance.state?) else { return None };
-            return Some(Value::Uuid(uuid(&state.first()?.1)?));
+            let Object::Dict(state) = pickle.get(instance.state?) else { return None };
+            return Some(Value::Uuid(uuid(pickle.get(*state.get(1)?))?));
         }
         if instance.state.is_some() {
             return None;
@@ -112,7 +111,7 @@ impl<'a> Tree<'a> {
             ("builtins.complex", _) => self.list(args),
             // A member of an enum, in some releases of Python.
             ("builtins.getattr", [owner, name])
-                if matches!(pickle.get(*owner), Object::Global(_)) =>
+                if matches!(pickle.get(*owner), Object::Global(..)) =>
             {
                 self.value(*name)
             }
@@ -132,7 +131,7 @@ impl<'a> Tree<'a> {
                 Value::TimeDelta { days, seconds, microseconds }
             }
             _ if class.starts_with("pathlib.") && class.ends_with("PosixPath") => {
-                let parts: Option<Vec<_>> = args.iter().map(|part| pickle.text(*part)).collect();
+                let parts: Option<Vec<_>> = args.iter().map(|it| pickle.get(*it).name()).collect();
                 Value::Str(parts?.iter().collect::<PathBuf>().to_str()?.into())
             }
             _ => return None,
@@ -177,13 +176,12 @@ impl<'a> Tree<'a> {
     }
 }
 
-fn uuid(int: &Value) -> Option<[u8; 16]> {
-    let number = if let Value::BigInt(int) = int {
-        int.try_into().ok()?
-    } else {
-        u128::from(int.to::<u64>()?)
-    };
-    Some(number.to_be_bytes())
+fn uuid(int: &Object<'_>) -> Option<[u8; 16]> {
+    if let Object::BigInt(int) = int {
+        return u128::try_from(int).ok().map(u128::to_be_bytes);
+    }
+    let Object::Int(int) = int else { return None };
+    u128::try_from(*int).ok().map(u128::to_be_bytes)
 }
 
 /// The highest bit of the month is the `fold`.

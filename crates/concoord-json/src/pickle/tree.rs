@@ -15,9 +15,9 @@ use crate::complete::fields;
 const DEPTH_MAX: usize = 40;
 
 /// So many values may be repeated, and [`COPIES_FACTOR`] more for each that is not.
-const COPIES_MIN: usize = 100_000;
+const COPIES_MIN: isize = 100_000;
 
-const COPIES_FACTOR: usize = 16;
+const COPIES_FACTOR: isize = 16;
 
 /// So many bytes of a text count as one value. Shorter texts are always repeated.
 const VALUE_BYTES: usize = 64;
@@ -28,12 +28,15 @@ pub struct Tree<'a> {
     pub(super) pickle: &'a Pickle<'a>,
     pub(super) field_names: &'a FieldNames,
     marks: HashMap<Id, Mark>,
+    /// The first instance that has used each tuple of arguments, or dict of attributes.
+    owners: HashMap<Id, Id>,
     /// The objects that have moved.
     moved: Vec<Id>,
     depth: usize,
     /// Whether the present object was converted before.
     is_copy: bool,
-    copies_left: usize,
+    /// A copy that has begun is completed, so this may be negative.
+    copies_left: isize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,11 +53,12 @@ impl<'a> Tree<'a> {
     /// Starts without references.
     #[must_use]
     pub fn new(pickle: &'a Pickle<'a>, field_names: &'a FieldNames) -> Self {
-        let (marks, moved) = Default::default();
+        let (marks, owners, moved) = Default::default();
         Self {
             pickle,
             field_names,
             marks,
+            owners,
             moved,
             depth: 0,
             is_copy: false,
@@ -76,11 +80,7 @@ impl<'a> Tree<'a> {
 
     /// Converts an object.
     pub fn value(&mut self, id: Id) -> Value {
-        self.copies_left = if self.is_copy {
-            self.copies_left.saturating_sub(1)
-        } else {
-            self.copies_left + COPIES_FACTOR
-        };
+        self.copies_left += if self.is_copy { -1 } else { COPIES_FACTOR };
         let Some(weight) = self.weight(id) else { return self.content(id) };
         let is_copy = match self.marks.get(&id) {
             Some(Mark::State) => return reference("state".into()),
@@ -123,6 +123,25 @@ impl<'a> Tree<'a> {
         Value::Map(entries.map(|[key, value]| (self.value(*key), self.value(*value))).collect())
     }
 
+    /// Returns the parts of a container, to be written as parts of the instance `owner`. Returns
+    /// `None` if other instances have repeated them too often.
+    pub(super) fn inline(&mut self, owner: Id, id: Id) -> Option<&'a [Id]> {
+        let (Object::Tuple(parts) | Object::List(parts) | Object::Dict(parts)) =
+            self.pickle.get(id)
+        else {
+            return None;
+        };
+        let size = parts.len().cast_signed();
+        if size == 0 || *self.owners.entry(id).or_insert(owner) == owner {
+            self.copies_left -= if self.is_copy { size } else { 0 };
+        } else {
+            // Each part will count as a value that is not repeated.
+            let left = self.copies_left - size * (COPIES_FACTOR + 1);
+            self.copies_left = (left >= 0).then_some(left)?;
+        }
+        Some(parts)
+    }
+
     fn move_out(&mut self, id: Id) -> Value {
         self.marks.insert(id, Mark::Moved(self.moved.len()));
         self.moved.push(id);
@@ -130,10 +149,10 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns what a copy of an object costs besides its parts; `None` if it never moves.
-    fn weight(&self, id: Id) -> Option<usize> {
+    fn weight(&self, id: Id) -> Option<isize> {
         let bytes = match self.pickle.get(id) {
             Object::None | Object::Bool(_) | Object::Int(_) | Object::Float(_) => 0,
-            Object::Global(_) => 0,
+            Object::Global(..) | Object::Extension(_) => 0,
             Object::BigInt(int) => (int.bits() / 8) as usize,
             Object::Str(bytes) | Object::Bytes(bytes) => bytes.len(),
             Object::Tuple(parts) | Object::List(parts) | Object::Dict(parts) => {
@@ -141,7 +160,7 @@ impl<'a> Tree<'a> {
             }
             Object::Instance(_) => return Some(0),
         };
-        (bytes >= VALUE_BYTES).then_some(bytes / VALUE_BYTES)
+        (bytes >= VALUE_BYTES).then_some((bytes / VALUE_BYTES).cast_signed())
     }
 
     fn content(&mut self, id: Id) -> Value {
@@ -158,8 +177,10 @@ impl<'a> Tree<'a> {
             Object::Bytes(bytes) => Value::Bytes(bytes.to_vec()),
             Object::Tuple(items) | Object::List(items) => self.list(items),
             Object::Dict(entries) => self.dict(entries),
-            Object::Global(name) => name.as_str().into(),
-            Object::Instance(instance) => self.instance(instance),
+            Object::Global(..) | Object::Extension(_) => {
+                self.pickle.global(id).unwrap_or_default().into()
+            }
+            Object::Instance(instance) => self.instance(id, instance),
         }
     }
 }
