@@ -60,7 +60,8 @@ fn complete(value: &mut Value) {
         }
         Value::Instance(it) => {
             it.fields.iter_mut().chain(&mut it.uncompared).for_each(|(_, value)| complete(value));
-            if it.kind == InstanceKind::Dataclass && root_of(it).is_none() {
+            let has_names = matches!(it.kind, InstanceKind::Dataclass | InstanceKind::NamedTuple);
+            if has_names && root_of(it).is_none() {
                 let dot = if it.module.is_empty() { "" } else { "." };
                 let class = format!("{}{dot}{}", it.module, it.name);
                 let class = (!class.is_empty()).then(|| ("$class".into(), class.into()));

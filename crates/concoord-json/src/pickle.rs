@@ -4,7 +4,7 @@
 //! notes which class would be called, and with what. So it runs no code, and needs none of the
 //! classes. It knows the instructions that protocol 5 writes.
 
-mod field_names;
+mod class_forms;
 mod instances;
 mod tree;
 
@@ -12,7 +12,7 @@ use std::io;
 
 use num_bigint::BigInt;
 
-pub use self::field_names::FieldNames;
+pub use self::class_forms::ClassForms;
 pub use self::tree::Tree;
 
 /// Maximum bytes of the name of a module, a class or an attribute. Each instance repeats these.
@@ -324,7 +324,7 @@ mod tests {
         000000c0652e";
 
     fn json(bytes: &[u8]) -> io::Result<String> {
-        let (pickle, names) = (Pickle::read(bytes)?, FieldNames::default());
+        let (pickle, names) = (Pickle::read(bytes)?, ClassForms::default());
         let mut tree = Tree::new(&pickle, &names);
         let values = [vec![tree.state(pickle.root())], tree.into_references()].concat();
         Ok(values.into_iter().map(to_complete_json).collect())

@@ -7,6 +7,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import ipaddress
 import pathlib
 import uuid
 from typing import NamedTuple
@@ -27,6 +28,15 @@ class Color(enum.Enum):
 class Pair(NamedTuple):
     left: int
     right: int
+
+
+class Single(NamedTuple):
+    only: int
+
+
+class Overdrawn(Exception):  # noqa: N818 - its name must not tell what it is
+    class Reason(str, enum.Enum):
+        LIMIT = "LIMIT"
 
 
 @dataclasses.dataclass(slots=True)
@@ -119,6 +129,10 @@ class Cabinet:
             self.chain = Link(self.chain)
         for _ in range(60):
             self.doubled = [self.doubled, self.doubled]
+
+    def wrap(self):
+        self.wrapped = [Single(1), Overdrawn(5), Overdrawn.Reason.LIMIT, collections.Counter("a")]
+        self.addresses = [ipaddress.ip_address("10.0.0.1"), ipaddress.ip_network("fd00::/8")]
 
     def multiply(self, count):
         shared = {f"n{number}": number for number in range(count)}

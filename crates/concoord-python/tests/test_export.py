@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from cabinet import EVIL, Cabinet, Frozen, Packed
+from cabinet import EVIL, Cabinet, Frozen, Packed, Pair
 from dev import CONCOORD
 from test_finding_objects import run, token
 
@@ -43,6 +43,7 @@ def address() -> Iterator[str]:
         cabinets(name="large", session=session).remind("secret")
         cabinets(name="deep", session=session).entangle(DEPTH)
         cabinets(name="wide", session=session).multiply(WIDTH)
+        cabinets(name="wrapped", session=session).wrap()
         concoord.proxy_for(Packed)(name="p", session=session).add(1)
         fill_built_in(session)
         yield cluster.address
@@ -58,7 +59,7 @@ def fill_built_in(session: concoord.Session) -> None:
     entries.put(1.0, Frozen(1), ttl=3600)
     entries.put("k" * 300, {1: 2, "1": float("inf")}, ephemeral=True)
     proxy.Counter(session=session).set(2**70)
-    proxy.AtomicReference(session=session).set([b"a"])
+    proxy.AtomicReference(session=session).set([b"a", Pair(1, 2)])
     proxy.Membership(session=session).add("ann")
     proxy.DelayQueue(session=session).put("later", 3600)
     for queue in proxy.Queue, proxy.PriorityQueue, proxy.LockingQueue:
@@ -119,7 +120,7 @@ def test_hosted_values_become_plain_json(lines: list[dict]) -> None:
         "text": EVIL,
         "surrogate": {"$class": "builtins.str", "$args": "7aCA"},
         "color": "RED",
-        "pair": [1, 2],
+        "pair": {"$class": "cabinet.Pair", "left": 1, "right": 2},
         "slotted": {"$class": "cabinet.Slotted", "count": 3},
         "frozen": {"$class": "cabinet.Frozen", "first": 1, "second": "b"},
         "model": {
@@ -141,6 +142,17 @@ def test_hosted_values_become_plain_json(lines: list[dict]) -> None:
         "error": {"$class": "builtins.ValueError", "$args": ["x"]},
     }
     assert of(lines, "Packed", "p") == [{"state": {"packed": [1]}}]
+
+
+def test_instance_with_one_argument_keeps_its_class(lines: list[dict]) -> None:
+    state = of(lines, "Cabinet", "wrapped")[0]["state"]
+    assert state["wrapped"] == [
+        {"$class": "cabinet.Single", "only": 1},
+        {"$class": "cabinet.Overdrawn", "$args": [5]},
+        "LIMIT",
+        {"a": 1},
+    ]
+    assert state["addresses"] == ["10.0.0.1", "fd00::/8"]
 
 
 def test_nothing_is_cut(lines: list[dict]) -> None:
@@ -189,7 +201,8 @@ def test_items_of_built_in_containers_follow_their_object(lines: list[dict]) -> 
         {"key": "k" * 300, "value": {"$map": [[1, 2], ["1", "Infinity"]]}, "session": session},
     ]
     assert of(lines, "Counter") == [{"state": {"value": 2**70}}]
-    assert of(lines, "AtomicReference") == [{"state": {"value": ["YQ=="]}}]
+    pair = {"$class": "cabinet.Pair", "left": 1, "right": 2}
+    assert of(lines, "AtomicReference") == [{"state": {"value": ["YQ==", pair]}}]
     assert of(lines, "Membership")[1:] == [{"value": "ann"}]
     assert of(lines, "DelayQueue")[1:] == [{"value": "later", "due": InAnHour()}]
     queue = [{"state": {"maxsize": 0, "unfinished": 2}}, {"value": 1}, {"value": 2}]

@@ -74,7 +74,7 @@ fn object(
     timers: &[Id],
     lines: &mut Lines<'_>,
 ) -> Result<(), ExportError> {
-    let mut tree = Tree::new(pickle, &lines.field_names);
+    let mut tree = Tree::new(pickle, &lines.class_forms);
     // A tuple contains the result of `__concoord_snapshot__`.
     let state = tree.state(pickle.single(state).unwrap_or(state));
     let timers = timers.iter().map(|timer| {

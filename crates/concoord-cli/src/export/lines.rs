@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use concoord::{ObjectName, Value};
 use concoord_core::error::RestoreError;
 use concoord_core::saved_objects::{SavedObjects, SavedPart};
-use concoord_json::pickle::FieldNames;
+use concoord_json::pickle::ClassForms;
 use concoord_json::{fields, to_complete_json};
 use concoord_server::date::timestamp;
 use concoord_server::observe::escape;
@@ -36,7 +36,7 @@ impl From<RestoreError> for ExportError {
 pub(super) struct Lines<'a> {
     to: &'a mut dyn Write,
     source: &'a SavedObjects,
-    pub(super) field_names: FieldNames,
+    pub(super) class_forms: ClassForms,
     progress: ProgressBar,
     objects: u64,
     items: u64,
@@ -48,8 +48,8 @@ impl<'a> Lines<'a> {
         source: &'a SavedObjects,
         progress: ProgressBar,
     ) -> Self {
-        let field_names = FieldNames::of(&source.code().sources);
-        Self { to, source, field_names, progress, objects: 0, items: 0 }
+        let class_forms = ClassForms::of(&source.code().sources);
+        Self { to, source, class_forms, progress, objects: 0, items: 0 }
     }
 
     pub(super) fn start(

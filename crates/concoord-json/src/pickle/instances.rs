@@ -1,41 +1,38 @@
-//! Converts instances. A pickle has only the name of their class, so this goes by their form, and by
-//! the names of some classes of the standard library.
+//! Converts instances. A pickle has only the name of their class, so this goes by their form, by
+//! the source of their class, and by the names of some classes of the standard library.
 
 use std::collections::HashSet;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use concoord_protocol::value::Value;
 
+use super::class_forms::Form;
 use super::{Id, Instance, Object, Tree};
 use crate::complete::fields;
 
 /// The keys of the state of a pydantic model that have attributes.
 const MODEL_PARTS: [&str; 3] = ["__dict__", "__pydantic_extra__", "__pydantic_private__"];
 
+/// An instance stands for its only argument if the name of its class begins like this.
+const WRAPPERS: [&str; 4] =
+    ["collections.Counter", "decimal.Decimal", "ipaddress.", "pydantic_core._pydantic_core.Url"];
+
 impl<'a> Tree<'a> {
     pub(super) fn instance(&mut self, id: Id, instance: &Instance) -> Value {
-        let Instance { is_new, kwargs, state, ref items, ref entries, .. } = *instance;
+        let Instance { kwargs, state, ref items, ref entries, .. } = *instance;
         let (class, args) = (self.class_name(instance.class), self.inline(id, instance.args));
-        if let Some(value) = args.and_then(|args| self.standard(&class, args, instance)) {
-            return value;
-        }
-        let is_exception = class.ends_with("Error") || class.ends_with("Exception");
-        if let Some(args) = args.filter(|_| state.is_none() && kwargs.is_none() && !is_exception) {
-            match (args, items.as_slice(), entries.as_slice()) {
-                // A member of an enum, a `Decimal`, a `Counter` and the like.
-                ([value], [], []) => return self.value(*value),
-                ([_, ..], [], []) if is_new => return self.list(args),
-                ([], [_, ..], []) => return self.list(items),
-                ([], [], [_, ..]) => return self.dict(entries),
+        if let Some(args) = args.filter(|_| kwargs.is_none()) {
+            let known = self.standard(&class, args, instance);
+            if let Some(value) = known.or_else(|| self.declared(id, &class, args, instance)) {
+                return value;
+            }
+            // A subclass of `list` or `dict`.
+            match (state, args, items.as_slice(), entries.as_slice()) {
+                (None, [], [_, ..], []) => return self.list(items),
+                (None, [], [], [_, ..]) => return self.dict(entries),
                 _ => {}
             }
-        }
-        if let (Some(names), Some(state)) = (self.field_names.get(&class), state)
-            && matches!(self.pickle.get(state), Object::List(it) if it.len() == names.len())
-            && let Some(values) = self.inline(id, state)
-        {
-            let values = values.iter().map(|value| self.value(*value));
-            return fields(&class, names.iter().cloned().zip(values).collect());
         }
         let mut all = Vec::new();
         let dicts = state.map(|state| self.attribute_dicts(id, state).ok_or(state));
@@ -51,6 +48,24 @@ impl<'a> Tree<'a> {
         ];
         all.extend(others.into_iter().filter_map(|(name, value)| Some((name.into(), value?))));
         fields(&class, all)
+    }
+
+    /// Converts an instance of a class whose source tells more than its pickle.
+    fn declared(&mut self, id: Id, class: &str, args: &[Id], instance: &Instance) -> Option<Value> {
+        let (names, values) = match (self.class_forms.get(class)?, args, instance.state) {
+            (Form::Enum, [value], None) => return Some(self.value(*value)),
+            (Form::NamedTuple(names), _, None) => (names, args),
+            (Form::Dataclass(names), [], Some(state))
+                if matches!(self.pickle.get(state), Object::List(_)) =>
+            {
+                (names, self.inline(id, state)?)
+            }
+            _ => return None,
+        };
+        (names.len() == values.len()).then(|| {
+            let values = values.iter().map(|value| self.value(*value));
+            fields(class, names.iter().cloned().zip(values).collect())
+        })
     }
 
     /// Returns the entries of the dicts with the attributes; `None` if the state has another form.
@@ -109,6 +124,10 @@ impl<'a> Tree<'a> {
             }
             ("collections.deque", _) => self.list(&instance.items),
             ("builtins.complex", _) => self.list(args),
+            ("ipaddress.IPv4Address", [bits]) => {
+                Ipv4Addr::from_bits(pickle.int(*bits)?.try_into().ok()?).to_string().into()
+            }
+            (_, [value]) if WRAPPERS.iter().any(|it| class.starts_with(it)) => self.value(*value),
             // A member of an enum, in some releases of Python.
             ("builtins.getattr", [owner, name])
                 if matches!(pickle.get(*owner), Object::Global(..)) =>

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use concoord_protocol::value::Value;
 
-use super::{FieldNames, Id, Object, Pickle};
+use super::{ClassForms, Id, Object, Pickle};
 use crate::complete::fields;
 
 /// Maximum depth of a tree.
@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 64;
 #[derive(Debug)]
 pub struct Tree<'a> {
     pub(super) pickle: &'a Pickle<'a>,
-    pub(super) field_names: &'a FieldNames,
+    pub(super) class_forms: &'a ClassForms,
     marks: HashMap<Id, Mark>,
     /// The first instance that has used each tuple of arguments, or dict of attributes.
     owners: HashMap<Id, Id>,
@@ -52,11 +52,11 @@ enum Mark {
 impl<'a> Tree<'a> {
     /// Starts without references.
     #[must_use]
-    pub fn new(pickle: &'a Pickle<'a>, field_names: &'a FieldNames) -> Self {
+    pub fn new(pickle: &'a Pickle<'a>, class_forms: &'a ClassForms) -> Self {
         let (marks, owners, moved) = Default::default();
         Self {
             pickle,
-            field_names,
+            class_forms,
             marks,
             owners,
             moved,

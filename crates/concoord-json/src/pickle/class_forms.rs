@@ -1,0 +1,137 @@
+//! Finds in the source of classes what their pickles leave out: whether a class is an enum, and the
+//! fields of named tuples and of frozen dataclasses with slots.
+//!
+//! This reads text, and understands only plain declarations. An instance of any other class keeps the
+//! form of its pickle, as does one without a value for each name.
+
+use std::collections::HashMap;
+
+use concoord_protocol::code::Sources;
+
+const ENUMS: [&str; 5] = ["Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"];
+
+/// Maximum classes around a class.
+const DEPTH_MAX: usize = 3;
+
+/// The forms of classes, by their dotted names.
+#[derive(Debug, Default)]
+pub struct ClassForms(HashMap<String, Option<Form>>);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Enum,
+    /// The names of the arguments.
+    NamedTuple(Vec<String>),
+    /// The names of the values in the state.
+    Dataclass(Vec<String>),
+}
+
+impl ClassForms {
+    /// Reads the source files of a cluster.
+    #[must_use]
+    pub fn of(sources: &Sources) -> Self {
+        let mut all = Self::default();
+        for (path, text) in sources {
+            let module = path.trim_end_matches(".py").trim_end_matches("/__init__");
+            // Every second piece is a docstring.
+            let code: String = String::from_utf8_lossy(text).split("\"\"\"").step_by(2).collect();
+            let is_code = |line: &&str| !matches!(line.trim().chars().next(), None | Some('#'));
+            let lines: Vec<_> = code.lines().filter(is_code).collect();
+            all.read(&module.replace('/', "."), &lines, 0);
+        }
+        all
+    }
+
+    pub(super) fn get(&self, class: &str) -> Option<&Form> {
+        self.0.get(class)?.as_ref()
+    }
+
+    fn read(&mut self, outer: &str, lines: &[&str], depth: usize) {
+        let mut decorator = "";
+        for (line, body) in statements(lines) {
+            if let Some((name, rest)) = line.strip_prefix("class ").and_then(split_name) {
+                let class = format!("{outer}.{name}");
+                if depth < DEPTH_MAX {
+                    self.read(&class, body, depth + 1);
+                }
+                // Of two classes with one name, either may be in use.
+                let known = self.0.entry(class).and_modify(|it| *it = None);
+                known.or_insert_with(|| form(decorator, rest, body));
+            }
+            decorator = line;
+        }
+    }
+}
+
+/// `rest` follows the name of the class.
+fn form(decorator: &str, rest: &str, body: &[&str]) -> Option<Form> {
+    let (bases, _) = rest.split_once(':')?;
+    match bases.trim_end_matches(')').rsplit(['(', ' ', '.', ',']).next()? {
+        "NamedTuple" => fields(body).map(Form::NamedTuple),
+        last if ENUMS.contains(&last) => Some(Form::Enum),
+        _ => {
+            let words = ["dataclass(", "frozen=True", "slots=True"];
+            let is_plain = bases.is_empty() && words.iter().all(|word| decorator.contains(word));
+            fields(body).filter(|_| is_plain).map(Form::Dataclass)
+        }
+    }
+}
+
+fn fields(body: &[&str]) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    for (line, _) in statements(body) {
+        if line.contains("__getstate__") || line.contains("__reduce") || line.contains("'''") {
+            return None;
+        }
+        if let Some((name, rest)) = split_name(line)
+            && rest.starts_with(':')
+            && !["ClassVar", "InitVar", "KW_ONLY"].iter().any(|word| rest.contains(word))
+        {
+            names.push(name.to_owned());
+        }
+    }
+    Some(names)
+}
+
+/// Returns the outer lines of a block, each with the lines that are indented below it.
+fn statements<'a>(lines: &'a [&'a str]) -> impl Iterator<Item = (&'a str, &'a [&'a str])> {
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let first = lines.first().map_or(0, |line| indent(line));
+    let blocks = lines.chunk_by(move |_, next| indent(next) > first);
+    blocks.filter_map(<[_]>::split_first).map(|(line, body)| (line.trim_start(), body))
+}
+
+fn split_name(line: &str) -> Option<(&str, &str)> {
+    Some(line.split_at(line.find(|c: char| !c.is_alphanumeric() && c != '_')?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_classes_have_a_form() {
+        let decorator = "@dataclass(frozen=True, slots=True)\n";
+        let names = |names: &str| names.split(' ').map(String::from).collect();
+        let dataclass = |it| Some(Form::Dataclass(names(it)));
+        for (class, expected) in [
+            (
+                "class A:\n  a: int\n  # c: int\n  k: ClassVar[int]\n  b: str = ''\n",
+                dataclass("a b"),
+            ),
+            (
+                "class A:\n  \"\"\"\n  c: d\n\"\"\"\n  a: int\n  def f():\n    b: int\n",
+                dataclass("a"),
+            ),
+            ("class A(typing.NamedTuple):\n\ta: int\n", Some(Form::NamedTuple(names("a")))),
+            ("class A(str, Enum):\n  a = 'b'\n", Some(Form::Enum)),
+            ("class A(B):\n  a: int\n", None),
+            ("class A:\n  a: int\n  def __getstate__(self): ...\n", None),
+            ("class A:\n  a: int\nclass A:\n  b: int\n", None),
+        ] {
+            let source = ("shop/__init__.py".into(), format!("{decorator}{class}").into());
+            let forms = ClassForms::of(&Sources::from([source]));
+            assert_eq!(forms.get("shop.A"), expected.as_ref(), "{class}");
+        }
+    }
+}
