@@ -34,8 +34,8 @@ fn each_target_has_a_program_and_a_corpus() {
         folder(folder_name).iter().map(stem).collect::<Vec<_>>()
     };
     let mut targets = fuzz::TARGETS.map(|(name, _)| OsString::from(name)).to_vec();
-    // These need the gateway or the server, so only the fuzzer runs them.
-    targets.extend(["gateway".into(), "http".into()]);
+    // These need the gateway, the server or JSON, so only the fuzzer runs them.
+    targets.extend(["gateway".into(), "http".into(), "pickle".into()]);
     targets.sort();
     assert_eq!(names("fuzz_targets"), targets);
     assert_eq!(names("corpus"), targets);
