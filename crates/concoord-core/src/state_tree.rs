@@ -163,20 +163,21 @@ impl<'a> Place<'a> {
             self.budget.set(self.budget.get() - room);
         }
         let node = Node { size, children: Some(Vec::new()), ..Node::leaf(kind, "") };
-        Parent { place: self, start, position: 0, room, node, found: None }
+        Parent { place: self, has_keys: true, start, position: 0, room, node, found: None }
     }
 
     /// Begins the node of a value whose children have indexes.
     pub(crate) fn indexed(self, kind: &str, size: Option<usize>) -> Parent<'a> {
         let parent = self.keyed(kind, size);
         let index = self.next_name().map(|(name, _)| name.parse().unwrap_or(usize::MAX));
-        Parent { start: index.unwrap_or(parent.start), ..parent }
+        Parent { has_keys: false, start: index.unwrap_or(parent.start), ..parent }
     }
 }
 
 /// A node that is getting its children. On the path it looks for one of them instead.
 pub(crate) struct Parent<'a> {
     place: Place<'a>,
+    has_keys: bool,
     /// The position of the first child that is needed.
     start: usize,
     position: usize,
@@ -230,8 +231,9 @@ impl Parent<'_> {
             return self.found.take();
         }
         let node = std::mem::take(&mut self.node);
-        let shown = node.children.iter().flatten().map(|(_, step, child)| match step {
+        let shown = node.children.iter().flatten().map(|(key, step, child)| match step {
             PathStep::Name(name) => format!("{name}: {}", child.text),
+            PathStep::Position(_) if self.has_keys => format!("{key}: {}", child.text),
             PathStep::Position(_) => child.text.clone(),
         });
         let (before, after) = (self.start > 0, node.next.is_some());

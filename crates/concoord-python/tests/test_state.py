@@ -191,6 +191,9 @@ def test_built_in_objects_show_their_items_and_timers(admin: Api, session) -> No
     assert (described["timer_count"], len(described["timers"])) == (150, 100)
     assert described["timers"][0]["due"] == pytest.approx(time.time() + 851, abs=30)
 
+    Map(name="small", session=session).put(7, "a")
+    assert texts(state(admin, "Map", "small")) == {"items": "dict(7: 'a')"}
+
     for queue in PriorityQueue, LockingQueue:
         queue(name="q", session=session).put((1, "a"))
         assert texts(state(admin, queue.__name__, "q", "items")) == {"0": "(1, 'a')"}

@@ -44,7 +44,8 @@ fn container(items: &dyn Container, place: Place<'_>) -> Option<Node> {
         let by_number = || items.find(&Value::Int(name.parse().ok()?));
         return encoded(&items.find(&name.into()).or_else(by_number)?, place);
     }
-    let mut parent = place.indexed(if has_keys { "dict" } else { "list" }, Some(items.size()));
+    let size = Some(items.size());
+    let mut parent = if has_keys { place.keyed("dict", size) } else { place.indexed("list", size) };
     items.listed(parent.skip()).all(|item| match item {
         ListedItem::Entry(key, value) => {
             parent.offer(|place| encoded(&key, place), |place| encoded(&value, place))
