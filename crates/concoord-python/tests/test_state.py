@@ -5,8 +5,11 @@ from __future__ import annotations
 import collections
 import contextlib
 import datetime
+import functools
+import io
 import json
 import os
+import pickle
 import subprocess
 import time
 import tracemalloc
@@ -16,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import jsonschema
 import pytest
-from cabinet import EVIL, Cabinet, Frozen
+from cabinet import EVIL, Cabinet, Frozen, samples
 from dev import CONCOORD, Api, until
 from test_finding_objects import run, token
 
@@ -254,6 +257,22 @@ def test_no_code_of_a_class_runs() -> None:
         assert state_tree.show(root, {}, path, 0) is not None
         assert state_tree.show(root, {}, [*path, "missing"], 0) is None
     assert ran == []
+
+
+def test_pickles_stay_as_they_are() -> None:
+    noted = ValueError()
+    noted.code = 7
+    root = [*samples().values(), functools.partial(max, 1), io.BytesIO(), io.StringIO(), noted]
+    before = pickle.dumps(root)
+    shown = state_tree.show(root, {}, [], 0)
+    assert shown["children"][-1]["text"] == "ValueError(args=(), code=7)"
+    assert pickle.dumps(root) == before
+
+
+def test_ordered_dict_has_its_own_order() -> None:
+    cache = collections.OrderedDict(a=1, b=2, c=3)
+    cache.move_to_end("a")
+    assert list(texts(state_tree.show(cache, {}, [], 1)).items()) == [("'c'", "3"), ("'a'", "1")]
 
 
 def test_cost_follows_what_is_shown() -> None:

@@ -13,6 +13,8 @@ import contextlib
 import datetime
 import decimal
 import enum
+import functools
+import io
 import itertools
 import pathlib
 import types
@@ -42,6 +44,9 @@ INT_BITS_MAX = 300
 CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque, array.array)
 
 PYDANTIC_SLOTS = ("__pydantic_extra__", "__pydantic_private__")
+
+LAZY_DICTS = (BaseException, functools.partial, io.BytesIO, io.StringIO)
+"""Their instances get a `__dict__` when it is first read, and that changes their pickle."""
 
 _MISSING = object()
 
@@ -149,7 +154,11 @@ class _Parts:
                 count -= 1
                 yield name, type(name) is not str, value
             start = max(0, start - dict.__len__(attributes))
-        if self._base is dict:
+        if issubclass(type(self._value), collections.OrderedDict):
+            keys = collections.OrderedDict.__iter__(self._value)
+            for key in itertools.islice(keys, start, start + count):
+                yield key, True, dict.get(self._value, key)
+        elif self._base is dict:
             for key, value in itertools.islice(dict.items(self._value), start, start + count):
                 yield key, True, value
         elif self._base is not None:
@@ -190,6 +199,10 @@ def _attributes(value: Any, slots: list[Any]) -> Iterator[dict[Any, Any]]:
                 dicts.append(content)
     yield own
     yield from dicts
+    if issubclass(type(value), BaseException):
+        # It ends with the `__dict__`, if there is one.
+        reduced: Any = BaseException.__reduce__(value)
+        yield from reduced[2:]
 
 
 def _slots(cls: type) -> Iterator[Any]:
@@ -200,7 +213,8 @@ def _slots(cls: type) -> Iterator[Any]:
     # A class may hide its `__dict__` behind a property.
     dicts = (names.get("__dict__") for names in namespaces)
     is_plain = {id(types.GetSetDescriptorType), id(types.MemberDescriptorType)}
-    yield from itertools.islice((it for it in dicts if id(type(it)) in is_plain), 1)
+    if not issubclass(cls, LAZY_DICTS):
+        yield from itertools.islice((it for it in dicts if id(type(it)) in is_plain), 1)
     for names in reversed(namespaces):
         for name, slot in names.items() if "__slots__" in names else ():
             is_state = name not in ("__dict__", "__pydantic_fields_set__")
