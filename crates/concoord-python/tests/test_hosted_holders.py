@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import os
 import re
 import subprocess
@@ -64,7 +63,7 @@ def test_holders_of_hosted_objects_are_named_and_listed_in_pages(tmp_path, monke
         rooms.pop("07").leave()
         rooms.pop("08").enter("no time")
         (locked := room(session=schedule.session, name="locked")).lock_up()
-        assert math.isnan(locked.holders()[0].since)
+        assert 0 <= time.time() - locked.holders()[0].since < 60
         with schedule.take():
             (holder,) = schedule.holders()
             assert (holder.process, holder.session) == (os.getpid(), schedule.session.number)

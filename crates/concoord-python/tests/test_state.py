@@ -169,7 +169,11 @@ def test_hosted_object_names_its_holders_and_waiters(admin: Api, address: str, s
         shown = run(address, "objects", "show", "Cabinet", "door")
         door.leave()
         waiting.result()
-        assert [it["session"] for it in described()["holders"]] == [waiter["session"]]
+        (second,) = described()["holders"]
+        other.leave()
+    assert second["session"] == waiter["session"]
+    assert time.time() - 60 < holder["since"] < waiter["since"] < second["since"] <= time.time()
+    assert "_since_ms" not in texts(state(admin, "Cabinet", "door", "lock"))
     assert holder["process"] == waiter["process"] == os.getpid()
     assert (waiter["method"], described()["waiters"]) == ("enter", [])
     assert [line.split()[0] for line in shown.splitlines()[-2:]] == ["holds", "waits"]

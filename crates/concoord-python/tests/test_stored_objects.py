@@ -423,6 +423,7 @@ def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None
         assert (timers, old.apply(*steps)) == ([1, 2, 3], [True, Parked()])
         parked, old.version = old.number, 2
         old.checkpoint()
+        assert b"_since_ms" not in old.store.tables[ACCOUNT][b"oc"][1]
         with continued(old) as worker:
             assert worker.apply(call("b", "cancel", 2), call("a", "later", 9)) == [True, 5]
             assert worker.apply(lost(7), clock_ms=3000) == [Woken(8, parked, True), None]

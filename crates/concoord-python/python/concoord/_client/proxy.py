@@ -57,7 +57,7 @@ class Party(NamedTuple):
     since: float
     """When it acquired the object: seconds since 1970, by the clock of the replicas.
 
-    It is `math.nan` for the locks of `concoord.threadingobject`, which don't store it.
+    It is `math.nan` if a lock of `concoord.threadingobject` was acquired in cluster version 1.
     """
 
 

@@ -125,6 +125,11 @@ def begin_read(time_ms: int) -> None:
     _time_ns, _guarded, _in_step = max(_time_ns, time_ms * 1_000_000), True, True
 
 
+def time_ms() -> int:
+    """Return the time of the current entry, in milliseconds since 1970."""
+    return _time_ns // 1_000_000
+
+
 def end() -> None:
     """End the entry or the reads."""
     global _guarded, _in_step

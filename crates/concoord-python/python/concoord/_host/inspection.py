@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -49,12 +50,20 @@ def waits(own: Waits, clock_start_ms: int, declared: dict[int, float]) -> dict[s
     """
     parked, timers, owned, *_ = own.__getstate__()
     owners = (it for _, lock in owned.values() for it in lock._concoord_owners())  # noqa: SLF001
-    holders = [*{**dict.fromkeys(itertools.islice(owners, LISTED_MAX)), **declared}.items()]
+    since = dict.fromkeys(itertools.islice(owners, LISTED_MAX))
+    noted = (it for _, lock in owned.values() for it in vars(lock).get(_waits.SINCE, {}).items())
+    for client, time_ms in itertools.islice(noted, LISTED_MAX):
+        since[client.session] = min(time_ms / 1000, since.get(client.session) or math.inf)
+    holders = [*{**since, **declared}.items()]
     return {
         "parked": len(parked),
-        "holders": [{"session": it, "since": since} for it, since in holders[:LISTED_MAX]],
+        "holders": [{"session": it, "since": time} for it, time in holders[:LISTED_MAX]],
         "waiters": [
-            {"session": session, "since": None, "method": call.command.command}
+            {
+                "session": session,
+                "since": call.since_ms and call.since_ms / 1000,
+                "method": call.command.command,
+            }
             for (session, _), call in itertools.islice(parked.items(), LISTED_MAX)
         ],
         "timers": [_described(timer, clock_start_ms) for timer in timers[:LISTED_MAX]],

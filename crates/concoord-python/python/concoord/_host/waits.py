@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import bisect
 import contextlib
+import copyreg
 import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from concoord._host import determinism
 from concoord._host.version import is_old_worker
 from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn
@@ -30,6 +32,9 @@ DUE_MAX_MS = 2**63 - 1
 
 QUEUE = "_concoord_queue"
 """The attribute for the `Queue` in a `BlockingReturn` of `concoord.threadingobject`."""
+
+SINCE = "_since_ms"
+"""The attribute of an owned lock that has the result of `now_ms` for each holder, in order."""
 
 IS_PLAIN = "_concoord_is_plain"
 """The attribute of a `BlockingReturn` that says that its call is a `PlainCommand`."""
@@ -84,6 +89,13 @@ class Parked(NamedTuple):
     """The result of the call, unless `wake` passes another one."""
     queue: Queue | None
     """The queue that contains the call. It is notified when the call ends."""
+    since_ms: int | None = None
+    """The result of `now_ms` when the call began to wait."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Leave out a missing time: release 2.0 knows only the other fields."""
+        fields = self[:-1] if self.since_ms is None else self
+        return copyreg.__newobj__, (Parked, *fields)  # type: ignore[attr-defined]
 
 
 class Timer(NamedTuple):
@@ -202,7 +214,8 @@ class Waits:
             if error.__dict__.pop(IS_PLAIN, False):
                 command = PlainCommand(*command)
             queue = error.__dict__.get(QUEUE)
-            self._parked[_call_id(command)] = Parked(command, self.key, error.returnvalue, queue)
+            parked = Parked(command, self.key, error.returnvalue, queue, now_ms())
+            self._parked[_call_id(command)] = parked
             return True, None
         if isinstance(error, UnblockingReturn):
             for command, value in dict(error.unblockeddict).items():
@@ -323,6 +336,11 @@ class Waits:
     def _stop(self, is_stopped: Any) -> None:
         self._timers = [each for each in self._timers if not is_stopped(each)]
         self._due = {timer.number: timer.due for timer in self._timers}
+
+
+def now_ms() -> int | None:
+    """Return the time to store for a new holder or waiter. Version 1 stores none."""
+    return None if is_old_worker() else determinism.time_ms()
 
 
 def _call_id(command: Command) -> tuple[int, int]:

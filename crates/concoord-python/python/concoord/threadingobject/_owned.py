@@ -18,6 +18,20 @@ class Owned(Queue):
         """Return the sessions that own it."""
         raise NotImplementedError
 
+    def _add_holder(self, client: waits.Client) -> None:
+        """Note since when a client holds it, for operators."""
+        if (now_ms := waits.now_ms()) is not None:
+            vars(self).setdefault(waits.SINCE, {}).setdefault(client, now_ms)
+        self._update_registration()
+
+    def _forget_holder(self, client: waits.Client | None) -> None:
+        """Undo the note. Without holders, the state is that of a new lock."""
+        since = vars(self).get(waits.SINCE)
+        if since is not None:
+            since.pop(client, None)
+            if not since:
+                del vars(self)[waits.SINCE]
+
     def _update_registration(self) -> None:
         """Register for the end of sessions while any session owns this."""
         waits.current().set_owned(self, any(True for _ in self._concoord_owners()))

@@ -49,7 +49,7 @@ class DLock(Owned):
 
     def _give(self, command: Command, count: int = 1) -> None:
         self.holder = command.client
-        self._update_registration()
+        self._add_holder(command.client)
 
     def _hold_count(self) -> int:
         """Return how many times the holder has acquired the lock."""
@@ -57,6 +57,7 @@ class DLock(Owned):
 
     def _give_to_next(self) -> None:
         """Give the lock to the call that has waited longest, even if it is held several times."""
+        self._forget_holder(self.holder)
         self.holder = None
         if (woken := self._wake_next()) is not None:
             self._give(*woken)

@@ -47,12 +47,13 @@ class DSemaphore(Owned):
 
     def _give(self, command: Command) -> None:
         self.holders[command.client] = self.holders.get(command.client, 0) + 1
-        self._update_registration()
+        self._add_holder(command.client)
 
     def _take_back(self, client: Client) -> None:
         self.holders[client] -= 1
         if self.holders[client] == 0:
             del self.holders[client]
+            self._forget_holder(client)
 
     def _give_to_next(self) -> None:
         woken = self._wake_next()
@@ -67,6 +68,7 @@ class DSemaphore(Owned):
 
     def _concoord_lost(self, session: int) -> None:
         for client in [each for each in self.holders if each.session == session]:
+            self._forget_holder(client)
             for _ in range(self.holders.pop(client)):
                 self._give_to_next()
 
