@@ -63,6 +63,9 @@ TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
 
+PERMITS_MAX = 1000
+"""So many unused permits are kept. A client whose permit is forgotten gives it again."""
+
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
@@ -83,6 +86,7 @@ class Jobs:
         self.takers: dict[Any, tuple[int, dict[str, int | None]]] = {}
         """The calls of `take` that wait, each with its timer and the limits of its tasks."""
         self.is_reminding = False
+        self.permits: list[str] = []
 
     @concoord.atomic
     def start(
@@ -145,6 +149,21 @@ class Jobs:
         """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
         check_number("seconds", seconds)
         self.keep = seconds
+
+    def permit_rule(self, permit: str) -> None:
+        """Let one `Schedule.define` with this random text set a rule that starts jobs here.
+
+        Replicas check no rights when a schedule starts a job. This call is where they do.
+        """
+        check_name("a permit", permit)
+        self.permits = [*self.permits, permit][-PERMITS_MAX:]
+
+    @concoord.internal
+    def use_permit(self, permit: str | None) -> None:
+        """Forget a permit. Raise `LookupError` if no client has given it."""
+        if permit not in self.permits:
+            raise LookupError(permit)
+        self.permits.remove(permit)
 
     @concoord.readonly
     def counts(self) -> dict[str, Any]:

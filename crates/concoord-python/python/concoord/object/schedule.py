@@ -146,10 +146,13 @@ class Schedule:
         timetable: _timetable.Timetable | None = None,
         *,
         replace: bool = True,
+        permit: str | None = None,
     ) -> bool:
         """Set the rule, unless there is one and `replace` is False.
 
-        Return False if the client must try again, since `first_due_ms` is no longer the next one.
+        A task needs a `permit` that the client has given to `Jobs.permit_rule` of its queue.
+        Return False if the client must try again: the queue lacks that permit, or `first_due_ms` is
+        no longer the next due time.
         """
         if not isinstance(rule, dict):
             message = f"a rule is a dict, not {type(rule).__name__}"
@@ -158,6 +161,11 @@ class Schedule:
         if task is not None:
             _check_version()
             _check_time(_timetable.after(timetable or {}, first_due_ms), after_ms=first_due_ms)
+            try:
+                self._use_permit(task["queue"], permit)
+            except LookupError:
+                self._remove_if_unused()
+                return False
         if self.rule is not None and not replace:
             return True
         # Another timetable for the same rule comes from newer time zone data.
@@ -417,11 +425,12 @@ class Schedule:
             self.retry_at_ms = _now_ms() + CHECK_INTERVAL_MS
 
     @_atomic
+    def _use_permit(self, queue: str, permit: str | None) -> None:
+        _queue(queue).use_permit(permit)
+
+    @_atomic
     def _start_job(self) -> None:
         """Start the job of the due time, and continue with the next one."""
-        # Only a cluster that hosts this class needs to store its source.
-        from concoord.object.jobs import Jobs
-
         span, due_ms = self._current_span(), self.due_ms
         if span.timetable is None:
             # Only clients can compute the due times of this earlier rule.
@@ -432,8 +441,7 @@ class Schedule:
             after_ms = due_ms if span.rule["catch_up"] else _now_ms()
             next_due_ms = _timetable.after(span.timetable, after_ms)
         options = dict(self.task or {})
-        # `concoord check` does not see that `_atomic` marks this method.
-        queue = concoord.get(Jobs, options.pop("queue"))  # concoord: ignore
+        queue = _queue(options.pop("queue"))
         queue.start(**options, id=job_id(concoord.object_name(), due_ms))
         self.last_assigned_ms, self.error = due_ms, None
         self._advance(next_due_ms)
@@ -485,6 +493,14 @@ class Schedule:
         if request.timer is not None:
             concoord.cancel_later(request.timer)
         return request
+
+
+def _queue(name: str) -> Any:
+    # Only a cluster that hosts this class needs to store its source.
+    from concoord.object.jobs import Jobs
+
+    # `concoord check` does not see that `_atomic` marks the callers.
+    return concoord.get(Jobs, name)  # concoord: ignore
 
 
 def _call_when_lost(session: int) -> int | None:
