@@ -84,6 +84,20 @@ Schedule({cluster.address!r}, name={name!r}).run_forever(job, max_failures=2)
     assert "is skipped: 2 attempts have failed" in ends[2].stderr
 
 
+def test_one_lost_attempt_is_repeated_even_if_exceptions_are_not(cluster, connect):
+    deployed, successor, runs = connect(every=DAY), connect(), []
+    cluster.advance(days=2)
+    due = deployed.take().due
+    deployed.close()
+
+    def job(run):
+        runs.append((run.due, run.failures))
+        successor.close()
+
+    successor.run_forever(job, max_failures=1)
+    assert runs == [(due, 1)]
+
+
 def test_run_that_exceeds_its_time_limit_goes_to_another_worker(cluster, connect):
     first, second = connect(every=DAY), connect()
     cluster.advance(days=2)

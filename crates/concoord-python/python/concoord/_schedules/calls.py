@@ -283,7 +283,8 @@ class ScheduleCalls(abc.ABC):
     ) -> None:
         max_failures, retry_delay, time_limit = limits
         try:
-            if run.failures < max_failures:
+            # With `max_failures=1`, a deployment during the job must not lose its due time.
+            if run.failures < max(max_failures, 2):
                 await self._run_job(job, run, time_limit)
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"
