@@ -117,6 +117,14 @@ def test_pause_new_arguments_and_removal_neither_repeat_nor_invent_a_job(cluster
     assert jobs.counts()["totals"]["started"] == 2
 
 
+def test_oldest_missed_due_time_of_a_rule_without_a_task_gets_a_job(cluster, jobs, schedule):
+    schedule.set_rule(cron="@hourly")
+    due = schedule.next_due()
+    cluster.advance(hours=3)
+    schedule.set_rule(cron="@hourly", task=jobs.tasks["report"], args=["ada"])
+    assert started(jobs, schedule, due + 3 * HOUR) == [id_of(due)]
+
+
 def test_job_that_cant_be_started_is_reported_and_tried_again(cluster, jobs, schedule):
     schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
     due = schedule.next_due()
