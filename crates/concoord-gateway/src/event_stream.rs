@@ -18,7 +18,7 @@ use tokio::task::spawn_local;
 use crate::problem::{Problem, ProblemKind};
 use crate::query::{ResultForm, json_or_text};
 use crate::reply::{self, HttpReply};
-use crate::request::{header, parameters};
+use crate::request::{header, is_for_events, parameters};
 use crate::tokens::{TOKEN_PARAMETER, TokenClient, unavailable};
 
 /// Interval in which a quiet stream gets the position. That also keeps proxies from closing it.
@@ -79,7 +79,7 @@ pub(crate) async fn start(
 /// up after any other status than 200.
 pub(crate) fn retry_later(head: &Parts, problem: &Problem) -> Option<HttpReply> {
     let may_pass = problem.kind == ProblemKind::Unavailable;
-    (may_pass && head.headers.contains_key(LAST_EVENT_ID))
+    (may_pass && is_for_events(head) && head.headers.contains_key(LAST_EVENT_ID))
         .then(|| reply::whole("text/event-stream", last(problem)))
 }
 

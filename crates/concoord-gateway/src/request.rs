@@ -5,6 +5,11 @@ use hyper::http::request::Parts;
 
 use crate::problem::{Problem, ProblemKind};
 
+/// Whether a request asks for a stream of events.
+pub(crate) fn is_for_events(head: &Parts) -> bool {
+    head.uri.path().starts_with("/v1/events/")
+}
+
 /// Returns the values of these query parameters. Other parameters are errors: a mistyped `name`
 /// would select another object.
 pub(crate) fn parameters<const N: usize>(

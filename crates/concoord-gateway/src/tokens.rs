@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::budget::Budget;
 use crate::problem::{Problem, ProblemKind};
-use crate::request::header;
+use crate::request::{header, is_for_events};
 
 /// The query parameter for the token, in a request for events. `EventSource` can't send a header.
 pub(crate) const TOKEN_PARAMETER: &str = "token";
@@ -232,7 +232,7 @@ impl Classes {
 }
 
 fn token_in_url(head: &Parts) -> Option<String> {
-    let query = head.uri.query().filter(|_| head.uri.path().starts_with("/v1/events/"))?;
+    let query = head.uri.query().filter(|_| is_for_events(head))?;
     let mut parameters = form_urlencoded::parse(query.as_bytes());
     parameters.find(|(name, _)| name == TOKEN_PARAMETER).map(|(_, text)| text.into_owned())
 }
