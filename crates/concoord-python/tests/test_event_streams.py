@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from cluster import Cluster as Replicas
-from dev import CONCOORD, Api, blocks
+from dev import CONCOORD, Api, Dev, blocks
 from needs import require
 from playwright.sync_api import sync_playwright
 from publisher import Publisher
@@ -172,6 +172,12 @@ def test_only_a_named_origin_is_allowed_and_it_still_needs_a_token(api: Api) -> 
         assert b"one origin" in subprocess.run(command, capture_output=True, check=False).stderr
 
 
+def test_dev_allows_a_named_origin(tmp_path: Path) -> None:
+    with Dev(tmp_path, "--allow-origin", SITE) as dev:
+        assert dev.ask("GET", "call/Map/size", Origin=SITE) == 0
+        assert dev.ask("GET", "call/Map/size", Origin=f"{SITE}:444") == "403 cross-site"
+
+
 def test_slow_reader_gets_an_error_and_delays_nobody(cluster: Cluster, api: Api) -> None:
     run("quota", "-b", cluster.address, "--events", "2MiB")
     with (
@@ -234,6 +240,7 @@ def test_browser_is_not_turned_away_while_the_cluster_is_unreachable() -> None:
         Stream(lonely, "Map", Last_Event_ID="1") as stream,
     ):
         assert json.loads(stream.first["data"])["status"] == 503
+        assert lonely.ask("GET", "call/Map/size", Last_Event_ID="1") == "503 unavailable"
 
 
 @pytest.mark.long
