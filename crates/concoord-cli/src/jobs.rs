@@ -251,7 +251,7 @@ impl Queues {
             for job in found {
                 jobs.push(with_queue(queue, job)?);
             }
-            after = page["next"].as_str().map(str::to_owned);
+            after = page.get("next").and_then(Json::as_str).map(str::to_owned);
             if after.is_none() {
                 break;
             }

@@ -104,7 +104,10 @@ impl HttpReader {
                 Ok(Some(event)) => self.write(event, &mut text),
                 // Without data, a browser only takes the id.
                 Ok(None) => text += &format!("id: {}\n\n", events.position()),
-                Err(error) => return self.send(&mut text).await.and(Err(problem_of(error))),
+                Err(error) => {
+                    self.send(&mut text).await?;
+                    return Err(problem_of(error));
+                }
             }
             if text.len() >= BATCH_BYTES {
                 self.send(&mut text).await?;

@@ -95,23 +95,41 @@ impl Gateway {
         let path: Vec<Cow<'_, str>> =
             path.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
         let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
-        let json = match (head.method.as_str(), path.as_slice()) {
+        match (head.method.as_str(), path.as_slice()) {
             ("POST", ["call", class, method]) => {
-                return self.call(head, Some(body), token_client, (class, method)).await;
+                self.call(head, Some(body), token_client, (class, method)).await
             }
             ("GET", ["call", class, method]) => {
-                return self.call(head, None, token_client, (class, method)).await;
+                self.call(head, None, token_client, (class, method)).await
             }
-            ("POST", ["transaction"]) => return self.transaction(head, body, token_client).await,
-            ("GET", ["events", class]) => {
-                return event_stream::start(head, token_client, class).await;
-            }
+            ("POST", ["transaction"]) => self.transaction(head, body, token_client).await,
+            ("GET", ["events", class]) => event_stream::start(head, token_client, class).await,
             ("GET", ["watch", class]) => {
                 let [name] = parameters(head, ["name"])?;
                 let class = token_client.classes_with(class).await?.find(class)?.class.clone();
                 let object = ObjectName { class, name: name.unwrap_or_default() };
-                return watch::start(Rc::clone(token_client), object, self.config.timeout).await;
+                watch::start(Rc::clone(token_client), object, self.config.timeout).await
             }
+            ("GET", ["metrics"]) => {
+                let [] = parameters(head, [])?;
+                let text = crate::job_metrics::read(token_client, self.config.timeout).await?;
+                let text = token_client.budget.charge_reply(text)?;
+                Ok(reply::whole("text/plain; version=0.0.4", text))
+            }
+            _ => self.route_json(head, &path, body, token_client, peer).await,
+        }
+    }
+
+    /// Answers the requests whose reply the gateway builds as JSON.
+    async fn route_json(
+        &self,
+        head: &Parts,
+        path: &[&str],
+        body: Incoming,
+        token_client: &Rc<TokenClient>,
+        peer: IpAddr,
+    ) -> Result<HttpReply, Problem> {
+        let json = match (head.method.as_str(), path) {
             ("POST", ["sessions"]) => {
                 self.sessions
                     .open(token_client, peer, &token_client.budget.read(body).await?.0)
@@ -148,12 +166,6 @@ impl Gateway {
                 let after = after.map(|id| id.parse()).transpose();
                 overview::held(token_client, after.map_err(|it| ProblemKind::BadRequest.with(it))?)
                     .await?
-            }
-            ("GET", ["metrics"]) => {
-                let [] = parameters(head, [])?;
-                let text = crate::job_metrics::read(token_client, self.config.timeout).await?;
-                let text = token_client.budget.charge_reply(text)?;
-                return Ok(reply::whole("text/plain; version=0.0.4", text));
             }
             ("GET", ["status"]) => {
                 overview::status(token_client, self.faults(token_client).is_some()).await?

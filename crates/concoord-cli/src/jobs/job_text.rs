@@ -18,7 +18,8 @@ pub(super) fn counts(queues: &[Json]) -> String {
     let head = ["queue"].into_iter().chain(STATES).chain(["ready since"]);
     let mut rows = vec![head.map(str::to_uppercase).collect()];
     for queue in queues {
-        let counts = STATES.map(|state| grouped(queue["states"][state].as_u64().unwrap_or(0)));
+        let count = |state: &str| queue.get("states")?.get(state)?.as_u64();
+        let counts = STATES.map(|state| grouped(count(state).unwrap_or(0)));
         rows.push(
             [&[cell(&queue["queue"])], &counts[..], &[time(&queue["ready_since"], ago)]].concat(),
         );

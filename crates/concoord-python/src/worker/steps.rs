@@ -101,13 +101,14 @@ impl<'py> Host<'py> {
         let begin_step = intern!(self.object.py(), "begin_step");
         let method = self.object.call_method1(begin_step, (self.begun(step),))?;
         notes::begin_own(step.call());
-        let outcome = match step {
-            HostedStep::Call(call)
-                if !method.is_none() && call.guard.is_none() && !is_marked(&call.arguments) =>
-            {
-                running::with_caller(Some(call), || self.call_found(&method, call))?
-            }
-            _ => self.run_guarded(number, step, to)?,
+        let outcome = if let HostedStep::Call(call) = step
+            && !method.is_none()
+            && call.guard.is_none()
+            && !is_marked(&call.arguments)
+        {
+            running::with_caller(Some(call), || self.call_found(&method, call))?
+        } else {
+            self.run_guarded(number, step, to)?
         };
         self.add_woken(number, to)?;
         notes::end_own(number, outcome.as_ref(), to);

@@ -21,15 +21,22 @@ impl KeyFilter {
         Ok(Some(match filter {
             EventFilter::All => return Ok(None),
             EventFilter::Key(key) => Self::Key(id(&decode(key)?)?),
-            EventFilter::Prefix(prefix) => match decode(prefix)? {
-                Value::Str(text) => Self::Text(text),
-                Value::Bytes(bytes) => Self::Bytes(bytes),
-                other => {
-                    let words = format!("a prefix is a str or bytes, not {}", other.kind());
-                    return Err(Exception::builtin("TypeError", words));
-                }
-            },
+            EventFilter::Prefix(prefix) => Self::prefix(decode(prefix)?).map_err(|other| {
+                let words = format!("a prefix is a str or bytes, not {}", other.kind());
+                Exception::builtin("TypeError", words)
+            })?,
         }))
+    }
+
+    /// Returns the filter for a prefix, or the value if it can't be one.
+    fn prefix(value: Value) -> Result<Self, Value> {
+        if let Value::Str(text) = value {
+            Ok(Self::Text(text))
+        } else if let Value::Bytes(bytes) = value {
+            Ok(Self::Bytes(bytes))
+        } else {
+            Err(value)
+        }
     }
 
     /// Returns bytes under which [`topics_of`] finds this filter among many.
@@ -60,14 +67,8 @@ pub(crate) fn topics_of(change: &[u8]) -> Vec<Vec<u8>> {
     let Some(Ok(key)) = encoded_item(change, 1).map(Value::decode) else { return vec![vec![]] };
     let exact = id(&key).map(|id| KeyFilter::Key(id).topic()).unwrap_or_default();
     let plain = if let Value::Instance(instance) = &key { instance.plain() } else { None };
-    let key = plain.unwrap_or(key);
-    if let Value::Str(text) = key {
-        vec![exact, KeyFilter::Text(text).topic()]
-    } else if let Value::Bytes(bytes) = key {
-        vec![exact, KeyFilter::Bytes(bytes).topic()]
-    } else {
-        vec![exact]
-    }
+    let as_prefix = KeyFilter::prefix(plain.unwrap_or(key)).map(KeyFilter::topic);
+    std::iter::once(exact).chain(as_prefix).collect()
 }
 
 fn decode(encoded: &[u8]) -> Result<Value, Exception> {
