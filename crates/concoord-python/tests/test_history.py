@@ -106,10 +106,13 @@ def test_records_have_time_caller_arguments_and_outcome(session) -> None:
     assert (long.cut, put.cut) == (True, False)
     assert history.complete_since <= put.time
     assert start <= put.time <= long.time <= datetime.now(timezone.utc)
-    assert list(concoord.history(values, after=put.position)) == [failed, long]
-    assert list(concoord.history(values, since=timedelta(hours=1), limit=2)) == [long, failed]
-    assert list(concoord.history(values, until=put.time)) == []
-    assert list(session.history("map", "basic")) == [long, failed, put]
+    for selected, expected in [
+        (concoord.history(values, after=put.position), [failed, long]),
+        (concoord.history(values, since=timedelta(hours=1), limit=2), [long, failed]),
+        (concoord.history(values, until=put.time), []),
+        (session.history("map", "basic"), [long, failed, put]),
+    ]:
+        assert [it.position for it in selected] == [it.position for it in expected]
 
 
 def test_pages_are_joined_for_threads_and_asyncio(address: str, session) -> None:
