@@ -102,11 +102,15 @@ impl Appender {
 
     /// Moves the open block to the segments. The next one begins at that position.
     fn close_block(&mut self, next: Position) {
-        if self.open.from == self.open.until && next == self.open.from {
+        // No file is created before the first record. A joining replica reports an empty range
+        // before it knows the cluster version, and release 2.0 refuses a folder with a history.
+        let is_needless = self.open.from == self.open.until
+            || self.open.records().is_empty() && self.segments.bytes() == 0;
+        if is_needless && next == self.open.until {
             return;
         }
         let closed = std::mem::replace(&mut self.open, OpenBlock::new(next, wall_ms()));
-        if closed.from == closed.until {
+        if is_needless {
             return;
         }
         let before = self.segments.bytes();

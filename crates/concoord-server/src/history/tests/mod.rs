@@ -221,6 +221,18 @@ async fn folder_that_cannot_be_written_only_loses_records() {
 }
 
 #[test]
+fn no_folder_is_created_before_the_first_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = start(Some(folder.path()));
+    for index in [0, 5] {
+        let (from, until) = (position(index), position(index + 1));
+        history.append(&Batch { from, until, ..Batch::default() });
+    }
+    history.stop();
+    assert!(!folder.path().join("history").exists());
+}
+
+#[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
 
