@@ -17,3 +17,19 @@ class Door:
     @concoord.atomic
     def pass_to(self, name, value):
         concoord.get(Door, name).take(value)
+
+
+class Mourner:
+    def __init__(self):
+        self.reaction = None
+
+    def react(self, reaction):
+        self.reaction = reaction
+
+    @concoord.atomic
+    def __concoord_lost__(self, session):
+        if self.reaction == "raise":
+            raise KeyError(session)
+        if self.reaction == "call":
+            concoord.get(Door, "other").take(session)
+        return self.reaction == "return" or None

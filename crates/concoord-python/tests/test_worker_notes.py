@@ -14,12 +14,12 @@ from concoord._host.store_host import SWEPT_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-DOOR = "noted.Door"
+DOOR, MOURNER = "noted.Door", "noted.Mourner"
 
 
 @pytest.fixture
 def worker() -> Iterator[WorkerProcess]:
-    with WorkerProcess(DOOR) as worker:
+    with WorkerProcess(DOOR, MOURNER) as worker:
         worker.notes = []
         yield worker
 
@@ -30,6 +30,14 @@ def notes_of(worker: WorkerProcess, *steps) -> bytes:
     for step in steps:
         worker.apply(step)
     return b"".join(noted.notes for _, noted in worker.notes)
+
+
+def test_lost_hook_is_noted_only_if_it_shows_an_effect(worker: WorkerProcess) -> None:
+    reactions = ["call", "ignore", "raise", "return"]
+    worker.apply(*(call(f"<{it}>", "react", it, of=MOURNER) for it in reactions))
+    notes = notes_of(worker, lost(2))
+    assert re.findall(rb"<(\w+)>", notes) == [b"call", b"raise", b"return"]
+    assert b"take" in notes
 
 
 def test_end_of_a_session_is_noted_if_an_inner_call_overtakes_the_sweep(worker) -> None:

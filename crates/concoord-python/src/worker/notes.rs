@@ -21,6 +21,9 @@ use crate::value::{sketch, sketch_arguments};
 /// Further inner calls of a step are only counted.
 const INNER_CALLS_MAX: u64 = 10_000;
 
+/// This hook runs on every object of its class whenever any session ends.
+const LOST_HOOK: &str = "__concoord_lost__";
+
 /// Further notes of a step go into another message.
 const MESSAGE_BYTES: usize = 256 << 10;
 
@@ -95,6 +98,14 @@ impl StepNotes {
         if let Some(noted) = self.all.get_mut(open.at).filter(|_| open.is_noted) {
             (noted.outcome, noted.hides_outcome) = (outcome, hides_outcome);
         }
+    }
+
+    /// Ends the last act without a note, if it is a call of [`LOST_HOOK`] with no act inside of it.
+    /// Such records would displace all others. Returns whether it is.
+    fn drop_quiet_hook(&mut self) -> bool {
+        let is_last = self.open.last().is_some_and(|it| it.is_noted && it.at + 1 == self.all.len());
+        let is_hook = |noted: &mut Noted| noted.kind == Kind::Hook && noted.method == LOST_HOOK;
+        is_last && self.all.pop_if(is_hook).is_some() && self.open.pop().is_some()
     }
 }
 
@@ -283,6 +294,9 @@ impl Notes {
         else {
             return;
         };
+        if !has_raised && value.is_none() && STEP.with_borrow_mut(StepNotes::drop_quiet_hook) {
+            return;
+        }
         let bytes = if open.is_noted { sketch(value) } else { Bytes::new() };
         let outcome = if has_raised { Outcome::Raised(bytes) } else { Outcome::Returned(bytes) };
         with_notes(|notes| notes.end(Some(outcome)));
