@@ -18,6 +18,12 @@ class Door:
     def pass_to(self, name, value):
         concoord.get(Door, name).take(value)
 
+    @concoord.atomic
+    def pass_texts(self, count):
+        texts = ["\N{LOCK}" * 600] * 600
+        for _ in range(count):
+            concoord.get(Door, "other").take(texts)
+
 
 class Mourner:
     def __init__(self):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -47,3 +48,17 @@ def test_end_of_a_session_is_noted_if_an_inner_call_overtakes_the_sweep(worker) 
     notes = notes_of(worker, lost(2), overtaking, overtaking, (WAKE,), (WAKE,))
     # Each object has one end of the session, and the last one also has two inner calls.
     assert re.findall(r"<\d+>", notes.decode("latin-1")) == [*names, names[-1], names[-1]]
+
+
+def peak_kib(worker: WorkerProcess) -> int:
+    status = Path(f"/proc/{worker.process.pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0])
+
+
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
+def test_notes_of_large_inner_calls_take_little_memory(worker: WorkerProcess) -> None:
+    before = peak_kib(worker)
+    notes = notes_of(worker, call("first", "pass_texts", 100, of=DOOR))
+    assert notes.count(b"take") == 100
+    # The arguments of each call have more than 1 MB.
+    assert peak_kib(worker) - before < 30_000

@@ -21,6 +21,10 @@ use super::{Library, encode_result};
 /// record keeps, so the record knows that it is cut.
 const LENGTH_MAX: usize = KEPT_BYTES_MAX + 1;
 
+/// It also ends after so many bytes of strings, each counted up to [`LENGTH_MAX`]. A worker holds
+/// the sketches of all inner calls of a step.
+const STRING_BYTES_MAX: usize = 4 * LENGTH_MAX;
+
 const DEPTH_MAX: usize = 8;
 
 /// The attributes of a class that name the fields of dataclasses and models.
@@ -42,9 +46,20 @@ pub(crate) fn sketch_arguments(args: &Bound<'_, PyTuple>, kwargs: &Bound<'_, PyD
 #[derive(Default)]
 struct Sketch {
     items: usize,
+    string_bytes: usize,
 }
 
 impl Sketch {
+    const fn has_room(&self) -> bool {
+        self.items < LENGTH_MAX && self.string_bytes < STRING_BYTES_MAX
+    }
+
+    /// Counts the bytes of a string, and returns them.
+    fn counted<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        self.string_bytes += bytes.len().min(LENGTH_MAX);
+        bytes
+    }
+
     fn value(&mut self, object: &Bound<'_, PyAny>, depth: usize) -> Value {
         self.items += 1;
         if depth > DEPTH_MAX {
@@ -69,9 +84,9 @@ impl Sketch {
             Value::Float(float.value())
         } else if object.is_exact_instance_of::<PyString>() {
             let text = beginning()?.cast_into::<PyString>()?.encode_utf8()?;
-            Value::Str(String::from_utf8_lossy(text.as_bytes()).into())
+            Value::Str(String::from_utf8_lossy(self.counted(text.as_bytes())).into())
         } else if object.is_exact_instance_of::<PyBytes>() {
-            Value::Bytes(beginning()?.cast_into::<PyBytes>()?.as_bytes().into())
+            Value::Bytes(self.counted(beginning()?.cast_into::<PyBytes>()?.as_bytes()).into())
         } else if let Ok(list) = object.cast::<PyList>() {
             Value::List(self.items(list.iter(), depth))
         } else if let Ok(tuple) = object.cast::<PyTuple>() {
@@ -83,7 +98,10 @@ impl Sketch {
         } else if let Ok(set) = object.cast_exact::<PyFrozenSet>() {
             Value::FrozenSet(self.items(set.iter(), depth))
         } else if is_scalar(object)? {
-            return Ok(Value::decode(&encode_result(object, Version::V2)?).ok());
+            let encoded = encode_result(object, Version::V2)?;
+            // The beginning of a long number would be another number.
+            let is_short = encoded.len() < LENGTH_MAX;
+            return Ok(is_short.then(|| Value::decode(self.counted(&encoded)).ok()).flatten());
         } else {
             return self.instance(object, depth);
         }))
@@ -94,15 +112,12 @@ impl Sketch {
         items: impl Iterator<Item = Bound<'py, PyAny>>,
         depth: usize,
     ) -> Vec<Value> {
-        items
-            .map_while(|it| (self.items < LENGTH_MAX).then(|| self.value(&it, depth + 1)))
-            .collect()
+        items.map_while(|it| self.has_room().then(|| self.value(&it, depth + 1))).collect()
     }
 
     fn pairs(&mut self, dict: &Bound<'_, PyDict>, depth: usize) -> Vec<(Value, Value)> {
         let pair = |(key, value)| {
-            (self.items < LENGTH_MAX)
-                .then(|| (self.value(&key, depth + 1), self.value(&value, depth + 1)))
+            self.has_room().then(|| (self.value(&key, depth + 1), self.value(&value, depth + 1)))
         };
         dict.iter().map_while(pair).collect()
     }
@@ -127,7 +142,7 @@ impl Sketch {
         };
         let mut fields = Vec::new();
         for name in names {
-            if let Some(value) = field(object, &name).filter(|_| self.items < LENGTH_MAX) {
+            if let Some(value) = field(object, &name).filter(|_| self.has_room()) {
                 let name = if kind == InstanceKind::Enum { name.replace('_', "") } else { name };
                 fields.push((name, self.value(&value, depth + 1)));
             }
