@@ -233,6 +233,7 @@ def test_page_of_another_site_continues_after_its_gateway_is_killed(cluster: Clu
         assert page.evaluate("seen") == ["A1", "A2"]
 
 
+@pytest.mark.usefixtures("cluster")  # it creates the key file
 def test_browser_is_not_turned_away_while_the_cluster_is_unreachable() -> None:
     with (
         reserved_port() as port,
