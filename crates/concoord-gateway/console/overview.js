@@ -11,6 +11,8 @@ import { muted, pageHeading, Panel, table } from "./widgets.js";
 const NAMED_MAX = 2;
 /** The size of a page of `/v1/locks`. */
 const HELD_MAX = 50;
+/** For this list, the worker looks at each object that a session concerns. So it is read less often. */
+const HOSTED_PAUSE_MS = 5000;
 
 export function overviewPage(_, signal) {
   document.title = "ConCoord";
@@ -39,16 +41,20 @@ function heldPanel(signal) {
       cell("held by ", it.holders),
       cell("waiting: ", it.waiters, it.waiting),
     );
-  const refresh = async () => {
-    const held = await read("locks", {}, signal);
-    const rest = [`These are the first ${HELD_MAX}. `, element("code", {}, "concoord locks"), " lists all."];
+  const lists = { locks: [], "locks/hosted": [] };
+  const refresh = async (path) => {
+    lists[path] = await read(path, {}, signal);
+    const held = Object.values(lists).flat();
+    const isCut = Object.values(lists).some((list) => list.length >= HELD_MAX);
+    const rest = ["There may be more. ", element("code", {}, "concoord locks"), " lists all."];
     panel.node.hidden = held.length === 0;
     panel.show(
       table("stacked", ["Object", "Held by", "Waiting"], held.map(row)),
-      held.length >= HELD_MAX && element("p.foot", {}, element("span", {}, rest)),
+      isCut && element("p.foot", {}, element("span", {}, rest)),
     );
   };
   panel.node.hidden = true;
-  poll(signal, 1000, refresh, panel.showProblem);
+  poll(signal, 1000, () => refresh("locks"), panel.showProblem);
+  poll(signal, HOSTED_PAUSE_MS, () => refresh("locks/hosted"), panel.showProblem);
   return panel.node;
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concoord::tokio::status_of;
-use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Status, Value};
+use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Refusal, Status, Value};
 use concoord_json::to_json;
 use concoord_protocol::builtin;
 use concoord_protocol::operation::Operation;
@@ -82,6 +82,21 @@ pub(crate) async fn held(token_client: &TokenClient, after: Option<u64>) -> Resu
     Ok(to_json(
         &read(token_client, ObjectName::default(), Operation::ListHeld.method(), after).await?,
     ))
+}
+
+/// Returns one page of the hosted objects with holders. They have no `id`, so a page starts after a
+/// class and a name.
+pub(crate) async fn held_hosted(
+    token_client: &TokenClient,
+    [class, name]: [Option<String>; 2],
+) -> Result<Json, Problem> {
+    let after = vec![Value::Str(class.unwrap_or_default()), Value::Str(name.unwrap_or_default())];
+    let method = Operation::ListHeldHosted.method();
+    match read(token_client, ObjectName::default(), method, after).await {
+        // Release 2.0 lacks the operation.
+        Err(Error::Refusal(Refusal::NoSuchMethod { .. })) => Ok(json!([])),
+        page => Ok(to_json(&page?)),
+    }
 }
 
 /// Describes an object, with its holders, its waiters and its state.

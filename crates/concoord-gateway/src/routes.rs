@@ -161,6 +161,10 @@ impl Gateway {
             ("GET", ["history"]) => {
                 history_route::page(head, token_client, self.config.timeout).await?
             }
+            ("GET", ["locks", "hosted"]) => {
+                let after = parameters(head, ["after_class", "after_name"])?;
+                overview::held_hosted(token_client, after).await?
+            }
             ("GET", ["locks"]) => {
                 let [after] = parameters(head, ["after"])?;
                 let after = after.map(|id| id.parse()).transpose();

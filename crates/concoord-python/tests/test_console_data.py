@@ -249,6 +249,16 @@ def test_double_click_and_held_key_call_once(api: Api, page: Page) -> None:
     assert call(api, "once", "deposit", 0) == 10
 
 
+def test_overview_lists_the_holders_of_hosted_objects(api: Api, page: Page) -> None:
+    session = api.ask("POST", "sessions", {"ttl": 60, "label": "guard"})["session"]
+    for name in ("north", "south"):
+        assert api.ask("POST", f"call/Branch/lock_up?name={name}", Concoord_Session=session) is None
+    rest = api.ask("GET", "locks/hosted?after_class=bank.Branch&after_name=north")
+    assert [it["name"] for it in rest] == ["south"]
+    page.reload()
+    expect(rows(panel(page, "Held objects"))).to_contain_text(["Branch north", "held by guard"])
+
+
 def test_token_without_admin_sees_what_it_may_read(api: Api) -> None:
     viewer = Api(api.url, token("viewer", "--read", "Account/page-1*"))
     assert {it["objects"] for it in viewer.ask("GET", "classes")} == {None}

@@ -6,6 +6,7 @@ import enum
 
 import concoord
 from concoord.exception import BlockingReturn
+from concoord.threadingobject.dlock import DLock
 
 
 class Plan(enum.Enum):
@@ -73,6 +74,12 @@ class Account:
 
 
 class Branch:
+    def __init__(self) -> None:
+        self.door = DLock()
+
+    def lock_up(self, _concoord_command) -> None:
+        self.door.acquire(_concoord_command)
+
     @concoord.atomic
     def open_accounts(self, accounts: list[tuple[str, str, int]]) -> None:
         for name, owner, balance in accounts:
