@@ -355,7 +355,7 @@ class AtomicHost(FencingHost):
             message = f"the cluster is above a quota, so the object {key[1]!r:.200} is not created"
             raise QuotaError(message)
         self._resume(key, step)
-        waits = _waits.current()
+        waits = self._objects.changed[key].waits
 
         def run() -> Any:
             self._save(key)
