@@ -115,7 +115,7 @@ impl State {
         let unreached = time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS;
         self.step = self.step.max(unreached);
         // Version 1 has no events, and its snapshots have no room for their rules.
-        if self.has_store() {
+        if self.has_events() {
             self.events.skip_to(unreached);
         }
     }

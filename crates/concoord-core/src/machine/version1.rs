@@ -28,6 +28,11 @@ impl State {
     pub(crate) fn has_store(&self) -> bool {
         self.view.version >= Version::V2
     }
+
+    /// Whether objects publish events.
+    pub(super) fn has_events(&self) -> bool {
+        self.has_store()
+    }
 }
 
 /// Fits the state of a new cluster to its version. It began as one that fits both.

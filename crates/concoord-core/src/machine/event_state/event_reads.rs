@@ -22,6 +22,8 @@ pub(crate) enum NoEvents {
     NotPublishing,
     /// This replica does not know the class. It may lag behind an upgrade.
     UnknownClass(Refusal),
+    /// The cluster version has no events.
+    OldCluster,
     /// The class has no such events.
     Invalid(Exception),
 }
@@ -127,9 +129,8 @@ impl Machine {
 
     fn source(&self, object: &ObjectName, filter: &EventFilter) -> Result<Source<'_>, NoEvents> {
         let invalid = |name, words: String| NoEvents::Invalid(Exception::builtin(name, words));
-        if !self.state.has_store() {
-            let words = "events need ConCoord 2.1 or later on all replicas";
-            return Err(invalid("RuntimeError", words.into()));
+        if !self.state.has_events() {
+            return Err(NoEvents::OldCluster);
         }
         let class = self.class(&object.class).ok_or_else(|| {
             NoEvents::UnknownClass(self.state.catalog.refuse_unknown(&object.class, self.classes()))

@@ -186,7 +186,7 @@ fn version_1_has_no_events() {
     let mut harness = Harness::new();
     harness.machine.state.view.version = Version::V1;
     harness.apply(Command::Publish(map("m")));
-    assert!(matches!(harness.machine.event_cursor(&map("m"), ALL), Err(NoEvents::Invalid(_))));
+    assert!(matches!(harness.machine.event_cursor(&map("m"), ALL), Err(NoEvents::OldCluster)));
     assert_eq!(harness.machine.state.events, Default::default());
 }
 

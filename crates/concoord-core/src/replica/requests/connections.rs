@@ -18,8 +18,8 @@ pub(super) struct Connections {
     open: BTreeMap<ConnectionId, ClientConnection>,
     /// Bytes of the arguments of open calls, for each [`Origin::client_name`].
     client_bytes: BTreeMap<String, usize>,
-    /// Open polls for events, by the same names. All operators share `None`.
-    client_readers: BTreeMap<Option<String>, usize>,
+    /// Open polls for events, by the same names. All operators share the empty one.
+    client_readers: BTreeMap<String, usize>,
 }
 
 #[derive(Default)]
@@ -40,6 +40,10 @@ struct ClientConnection {
 }
 
 impl ClientConnection {
+    fn client_name(&self) -> &str {
+        self.origin.client_name.as_deref().unwrap_or_default()
+    }
+
     /// Returns the total that this connection counts towards; `None` for an operator.
     fn total_in<'a>(&self, totals: &'a mut BTreeMap<String, usize>) -> Option<&'a mut usize> {
         totals.get_mut(self.origin.client_name.as_ref()?)
@@ -60,7 +64,7 @@ impl Connections {
         if let Some(total) = connection.total_in(&mut self.client_bytes) {
             *total -= connection.bytes;
         }
-        if let Some(total) = self.client_readers.get_mut(&connection.origin.client_name) {
+        if let Some(total) = self.client_readers.get_mut(connection.client_name()) {
             *total -= connection.readers;
         }
         connection.parked > 0
@@ -129,7 +133,7 @@ impl Connections {
     /// Counts a poll for events. Returns false if the client has too many.
     pub(super) fn add_reader(&mut self, id: ConnectionId) -> bool {
         let connection = self.open.entry(id).or_default();
-        let total = self.client_readers.entry(connection.origin.client_name.clone()).or_default();
+        let total = self.client_readers.entry(connection.client_name().into()).or_default();
         if *total >= CLIENT_READERS_MAX {
             return false;
         }
@@ -140,7 +144,7 @@ impl Connections {
 
     pub(super) fn remove_reader(&mut self, id: ConnectionId) {
         if let Some(connection) = self.open.get_mut(&id)
-            && let Some(total) = self.client_readers.get_mut(&connection.origin.client_name)
+            && let Some(total) = self.client_readers.get_mut(connection.client_name())
         {
             *total -= 1;
             connection.readers -= 1;

@@ -37,7 +37,6 @@ use concoord_protocol::message::{
     Answer, EVENTS, EVENTS_LOST, EventPoll, POLL_KEY_BYTES_MAX, answered_poll, failed_poll,
 };
 use concoord_protocol::value::Exception;
-use concoord_protocol::version::Version;
 
 use super::Requests;
 use super::reads::ReadKind;
@@ -305,7 +304,7 @@ fn failure(why: &NoEvents, object: &ObjectName, machine: &Machine) -> Outcome {
         failed_poll(Exception::of(EXCEPTIONS, EVENTS_LOST, words))
     };
     match why {
-        _ if machine.state().view.version < Version::V2 => {
+        NoEvents::OldCluster => {
             Outcome::Refused(Refusal::NoSuchMethod { class: String::new(), method: EVENTS.into() })
         }
         NoEvents::Lost => lost("the cluster no longer has all events after this position"),
