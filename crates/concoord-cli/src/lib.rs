@@ -18,6 +18,7 @@ mod dev;
 mod dns;
 #[cfg(feature = "dns")]
 mod dns_options;
+mod events_command;
 mod exit;
 mod export;
 mod force_solo;

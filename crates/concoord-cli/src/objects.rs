@@ -12,6 +12,7 @@ use serde_json::{Value as Json, json};
 
 use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
+use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use super::history_command::{self, Source};
 use super::holders;
@@ -38,6 +39,8 @@ pub(crate) struct Options {
 enum Action {
     /// List objects (the default)
     List(Selection),
+    /// Print the events of an object as they come, each in one line
+    Events(events_command::Options),
     /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
     Exists(Object),
     /// Show an object with its holders, waiters and timers, or its state
@@ -106,6 +109,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     match &options.action {
         None => list(&client, options, &Selection::default()),
         Some(Action::List(selection)) => list(&client, options, selection),
+        Some(Action::Events(events)) => events_command::run(&client, events, options.json),
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
