@@ -10,6 +10,7 @@
 
 pub mod bank_checker;
 pub mod checker;
+pub mod event_checker;
 pub mod fake_worker;
 pub mod fuzz;
 pub mod history;

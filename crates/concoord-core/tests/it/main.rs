@@ -10,6 +10,8 @@
 mod class_changes;
 mod deployments;
 mod diverged_replicas;
+mod event_faults;
+mod event_polls;
 mod golden;
 mod history;
 mod hosted_replica;

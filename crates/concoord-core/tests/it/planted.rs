@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use concoord_core::planted::plant;
 use concoord_protocol::view::Role;
 
+use crate::event_faults::event_faults;
 use crate::regressions::{hidden_removal, lagging_quorum};
 use crate::sessions::cut_off_follower;
 use crate::sim::{
@@ -363,4 +364,14 @@ fn a_new_worker_that_does_not_wait_for_the_store_is_found() {
 #[test]
 fn dropped_changes_of_a_repeated_checkpoint_are_found() {
     is_found("repeated-changes-dropped", &[STORES_DIFFER, "are not its objects"], hosted_faults);
+}
+
+#[test]
+fn a_reader_that_starts_without_a_read_index_is_found() {
+    is_found("reader-starts-early", &["BeforeStart: item"], event_faults);
+}
+
+#[test]
+fn a_cursor_that_passes_the_event_that_wakes_its_reader_is_found() {
+    is_found("woken-reader-skips", &["Missing: item"], event_faults);
 }

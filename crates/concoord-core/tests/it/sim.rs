@@ -517,7 +517,7 @@ pub(crate) fn run_under_faults(world: &mut World, replicas: usize, calls_max: u6
     recover_and_check(world);
 }
 
-fn fault(world: &mut World, replicas: usize) {
+pub(crate) fn fault(world: &mut World, replicas: usize) {
     let node = world.random.below(replicas as u64) as usize;
     let other = world.random.below(replicas as u64) as usize;
     match world.random.below(11) {

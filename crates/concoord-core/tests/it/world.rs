@@ -6,6 +6,7 @@ pub(crate) mod checks;
 mod client_connections;
 pub(crate) mod clients;
 pub(crate) mod disk;
+pub(crate) mod event_clients;
 mod hosted_objects;
 mod inspect;
 mod list_clients;
@@ -38,6 +39,7 @@ use self::checks::Checks;
 use self::client_connections::{Connection, ConnectionEvent};
 use self::clients::{Client, ClientEvent, ClientId};
 use self::disk::{Disk, End};
+use self::event_clients::EventClients;
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
@@ -123,6 +125,7 @@ pub(crate) struct World {
     connections: BTreeMap<ConnectionId, Connection>,
     list_clients: Vec<ListClient>,
     lock_clients: LockClients,
+    pub(crate) events: EventClients,
     pub(crate) history: Vec<Operation>,
     /// Whether all nodes share a host, so that replicas detect each other's process deaths.
     pub(crate) same_host: bool,
@@ -232,6 +235,7 @@ impl World {
             connections: BTreeMap::new(),
             list_clients: Vec::new(),
             lock_clients: LockClients::default(),
+            events: EventClients::default(),
             history: Vec::new(),
             same_host,
             loss_percent: 0,

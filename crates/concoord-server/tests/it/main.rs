@@ -6,6 +6,7 @@
 )]
 
 mod embedded_classes;
+mod event_readers;
 mod life_cycle;
 mod local_clients;
 mod site;

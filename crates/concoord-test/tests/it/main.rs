@@ -10,4 +10,5 @@
 mod bank_histories;
 mod checkers;
 mod corpus;
+mod event_histories;
 mod list_histories;

@@ -42,6 +42,8 @@ pub(super) enum Workload {
     Test,
     List(usize),
     Lock(usize),
+    Reader(usize),
+    Writer(usize),
 }
 
 pub(super) enum ClientEvent {
@@ -303,6 +305,8 @@ impl World {
                 self.clients[client.0].results.insert(ticket, result.and_then(value));
             }
             Workload::List(number) => self.finish_list_call(number, result.and_then(value)),
+            Workload::Reader(number) => self.finish_poll(number, result.and_then(value)),
+            Workload::Writer(number) => self.finish_put(number, result.and_then(value)),
             Workload::Lock(number) => self.finish_lock_call(number, result),
         }
     }

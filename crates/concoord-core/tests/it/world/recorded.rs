@@ -52,7 +52,8 @@ impl World {
             let is_covered = known.ranges.values().flatten().any(|it| it.contains(&position));
             assert!(!is_covered, "only node {node} has {record:?}");
             known.records.insert(position, batch.records.slice_ref(bytes));
-            if let (Kind::Call, Some(caller)) = (act.kind, act.caller) {
+            // The calls of a transaction share its number.
+            if let (Kind::Call, Some(caller), None) = (act.kind, act.caller, record.parent) {
                 let first = known.calls.insert((caller.session, caller.sequence), position);
                 assert_eq!(first, None, "{record:?} is recorded again");
             }

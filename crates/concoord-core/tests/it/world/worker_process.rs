@@ -11,13 +11,14 @@ use concoord_core::object::{Context, Object, Reply, Step};
 use concoord_core::replica::SavedChanges;
 use concoord_protocol::call::{CallId, Outcome};
 use concoord_protocol::message::{
-    FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker,
+    Emitted, FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker,
 };
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 use concoord_store::Table;
 
 use super::World;
+use super::event_clients::EventClients;
 use super::hosted_objects::{HostedObjects, name_of};
 use super::recorded::notes_of;
 use crate::list::List;
@@ -96,6 +97,15 @@ impl World {
                 if !calls.is_empty() {
                     let rest = ToWorker::Apply { index, time_ms, clock_ms, version, calls };
                     process.requests.push_front(rest);
+                }
+                // The event may arrive although its step then crashes the worker.
+                if let Some(emitted) = emitted(&call.step, &self.events) {
+                    let done = vec![StepProgress::Emitted(call.number, Box::new(emitted))];
+                    let frame = FromWorker::Done { done, wake_at: None };
+                    process.answers.push(WorkerAnswer::Frame(frame));
+                    if self.random.chance(30) {
+                        self.read_answers(node);
+                    }
                 }
                 let at = Step { index, time_ms, version, ..Step::default() };
                 let ended = StepProgress::Ended(call.number, self.run_step(node, &call.step, at)?);
@@ -275,6 +285,14 @@ impl World {
             self.dump()
         );
     }
+}
+
+/// Returns the event of a step that appends an item.
+fn emitted(step: &HostedStep, events: &EventClients) -> Option<Emitted> {
+    let call = step.call().filter(|call| events.list_emits && call.method == "append")?;
+    let item = Arguments::decode(&call.arguments).unwrap().positional.remove(0);
+    let value = events.padded(item).encode().unwrap();
+    Some(Emitted { object: call.object.clone(), value, place: 0 })
 }
 
 /// Runs a step, unless it is the call of a method.
