@@ -44,10 +44,12 @@ pub(crate) enum Kind {
     Bank,
     /// Transactions over several lists: see [`crate::lists`].
     Lists,
+    /// Readers of events: see [`crate::event_load`].
+    Events,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Register,
         Self::Counter,
         Self::FetchAdd,
@@ -57,6 +59,7 @@ impl Kind {
         Self::Gateway,
         Self::Bank,
         Self::Lists,
+        Self::Events,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -70,6 +73,7 @@ impl Kind {
             Self::Gateway => "gateway",
             Self::Bank => "bank",
             Self::Lists => "lists",
+            Self::Events => "events",
         }
     }
 
@@ -84,6 +88,7 @@ impl Kind {
             Self::Holders => "concoord.object.lock.Lock",
             Self::Bank => "transactions.Account",
             Self::Lists => "transactions.List",
+            Self::Events => "objects.Feed",
         }
     }
 
@@ -98,14 +103,19 @@ impl Kind {
         match self {
             Self::Register | Self::FetchAdd | Self::Lock | Self::Gateway => 100,
             Self::Queue => 40,
-            Self::Counter | Self::Holders | Self::Bank | Self::Lists => u64::MAX,
+            Self::Counter | Self::Holders | Self::Bank | Self::Lists | Self::Events => u64::MAX,
         }
     }
 
     /// The call that reads the final state of a key.
     const fn last(self) -> Call {
         match self {
-            Self::Register | Self::Counter | Self::Holders | Self::Bank | Self::Lists => Call::Read,
+            Self::Register
+            | Self::Counter
+            | Self::Holders
+            | Self::Bank
+            | Self::Lists
+            | Self::Events => Call::Read,
             Self::FetchAdd | Self::Gateway => Call::Add(0),
             Self::Queue => Call::Dequeue,
             Self::Lock => Call::Acquire(-1),
@@ -132,6 +142,7 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
         Kind::Holders => "release",
         Kind::Bank => "book",
         Kind::Lists => "fail",
+        Kind::Events => "post",
     };
     for _ in 0..CALLS {
         let result = client.call(method, &arguments);
@@ -333,7 +344,9 @@ impl<'a> Caller<'a> {
             (Kind::Queue, _) => Call::Dequeue,
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
             (Kind::Lock, _) => Call::Acquire(self.owner),
-            (Kind::Holders | Kind::Bank | Kind::Lists, _) => unreachable!("it has its own clients"),
+            (Kind::Holders | Kind::Bank | Kind::Lists | Kind::Events, _) => {
+                unreachable!("it has its own clients")
+            }
         }
     }
 

@@ -22,6 +22,7 @@
 mod backup_load;
 mod bank;
 mod cluster;
+mod event_load;
 mod faults;
 mod faulty_disk;
 mod gateways;

@@ -86,3 +86,13 @@ class Lock:
             return False
         del self.owners[key]
         return True
+
+
+class Feed:
+    """An object without a state, which only publishes."""
+
+    def post(self, item: int, fails: bool) -> None:
+        """Emit an item, and then perhaps raise an exception."""
+        concoord.emit(item)
+        if fails:
+            raise ValueError(item)
