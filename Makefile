@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -17,6 +17,7 @@ help:
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
+	@echo 'make bench-events               events per second for 1,000 readers, beside watches'
 	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
 	@echo 'make bench-sleeping-jobs        memory and speed with 100,000 and 1,000,000 sleeping jobs'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
@@ -82,6 +83,11 @@ bench-transfers:
 	@scripts/venv build.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_transfers.py $(OPTIONS)
+
+bench-events:
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_events.py $(OPTIONS)
 
 bench-jobs:
 	@scripts/packages
