@@ -32,6 +32,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
     (tmp_path / "people.py").write_text(blocks("docs/guide/models.md", "python")[0])
     (tmp_path / "editing.py").write_text(blocks("docs/guide/leases.md", "python")[0])
+    (tmp_path / "wallet.py").write_text(blocks("docs/guide/events.md", "python")[0])
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     return tmp_path
@@ -64,6 +65,7 @@ def test_examples_of_a_readme_print_what_it_shows(
     [
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
         ("docs/guide/data.md", "bank.Account", slice(1)),
+        ("docs/guide/events.md", "wallet.Wallet", slice(1, None)),
         ("docs/guide/leases.md", ["editing.Lease", "editing.Page"], slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
         ("docs/guide/models.md", "people.People", slice(1, None)),

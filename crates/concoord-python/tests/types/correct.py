@@ -139,3 +139,11 @@ async def transactions(session: concoord.Session, room: Room, awaited: AsyncRoom
     async with session.transaction() as u:
         await awaited.move("lobby")
     assert_type((t.results, u.results, u.failed), tuple[list[Any], list[Any], int | None])
+
+
+async def readers(room: Room, awaited: AsyncRoom, items: Map[str, int]) -> None:
+    with concoord.events(room, after=7) as events:
+        assert_type((next(events).position, events.next(1)), tuple[int, concoord.Event | None])
+    assert_type(list(concoord.events(items, prefix="a")), list[concoord.Event])
+    async with await concoord.events(awaited) as others:
+        assert_type([event async for event in others], list[concoord.Event])
