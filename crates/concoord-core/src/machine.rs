@@ -316,7 +316,7 @@ impl Machine {
                     at.checkpoint();
                 }
             }
-            Command::Publish(object) => self.start_publishing(object),
+            Command::Publish(object, client) => self.start_publishing(object, client),
             Command::Skip(step) => steps.skip(at, step),
             // Several leaders may have decided. The first decision in the log counts.
             Command::EndUpgrade(id, _) | Command::PauseForUpgrade(id)

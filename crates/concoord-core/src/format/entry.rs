@@ -50,8 +50,9 @@ pub enum Command {
     FirstQuotas(PerQuota),
     /// Refuse calls by this usage, which the leader had at the checkpoint with that index.
     Usage(u64, PerQuota),
-    /// Make this built-in or embedded object publish its changes as events, unless it does.
-    Publish(ObjectName),
+    /// Make this built-in or embedded object publish its changes as events, unless it does. The
+    /// number is a hash of the name of the client that wants them.
+    Publish(ObjectName, u64),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -96,7 +97,7 @@ impl Command {
             Self::Call(call) => call.size(),
             Self::Acknowledge { received, .. } => 8 * received.len() + 32,
             Self::Open(_, _, origin) => 64 + origin.host.len() + origin.program.len(),
-            Self::Publish(object) => 32 + object.class.len() + object.name.len(),
+            Self::Publish(object, _) => 32 + object.class.len() + object.name.len(),
             Self::Close(_)
             | Self::Expire(_)
             | Self::Skip(..)
@@ -128,7 +129,7 @@ impl fmt::Display for Command {
             Self::Checkpoint(_) => f.write_str("checkpoint"),
             Self::Cancel(call) => write!(f, "cancel call {}.{}", call.session, call.sequence),
             Self::FirstQuotas(_) => f.write_str("set the first quotas"),
-            Self::Publish(object) => write!(f, "publish the changes of {object}"),
+            Self::Publish(object, _) => write!(f, "publish the changes of {object}"),
             Self::Usage(checkpoint, _) => write!(f, "report the usage at {checkpoint}"),
             Self::Wake => f.write_str("fire timers"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),

@@ -30,8 +30,6 @@ mod event_reads;
 mod publishers;
 mod publishing;
 
-use std::sync::Arc;
-
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::events::{EventUsage, KEPT_BYTES_DEFAULT};
 use concoord_protocol::message::Emitted;
@@ -118,10 +116,10 @@ impl Events {
     }
 
     /// Makes a built-in or embedded object publish, unless it does.
-    pub(super) fn start_publishing(&mut self, object: ObjectName) {
+    pub(super) fn start_publishing(&mut self, object: ObjectName, client: u64) {
         if self.publishers.since(&object).is_none() {
             // A position of its own tells the readers from now on from those of an earlier time.
-            self.publishers.add(Arc::new(object), self.built_in.next_position());
+            self.publishers.add(object, client, self.built_in.next_position());
         }
     }
 

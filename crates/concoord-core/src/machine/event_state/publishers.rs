@@ -1,8 +1,13 @@
 //! The built-in and embedded objects that publish their changes.
 //!
 //! They are known by name, so an object stays one while it is deleted in its initial state.
+//!
+//! The log does not show who still reads. So each publisher counts for the client that has turned it
+//! on. Beyond a limit of bytes, the client with the most bytes loses its oldest one. A client that
+//! reads very many objects thus can't end the readers of one that reads few.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use concoord_protocol::call::ObjectName;
@@ -12,14 +17,35 @@ use crate::error::RestoreError;
 use crate::machine::records::{Kind, Loading, Saving};
 use crate::machine::tracked::Tracked;
 
-/// Maximum publishers. Beyond it the oldest one stops, since the log does not show who still reads.
-const PUBLISHERS_MAX: usize = 100_000;
+/// Maximum bytes of all publishers. That is about 100,000 with short names.
+const BYTES_MAX: usize = 32 << 20;
+
+/// Approximate memory of a publisher, besides its name.
+const PUBLISHER_BYTES: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Publishers {
-    /// By the position after which each has published.
-    oldest_first: Tracked<u64, Arc<ObjectName>>,
+    /// Each with its client, by the position after which it has published. The rest follows from it.
+    oldest_first: Tracked<u64, (Arc<ObjectName>, u64)>,
     since: BTreeMap<Arc<ObjectName>, u64>,
+    of_client: BTreeMap<u64, Share>,
+    /// The [`Share::rank`] of each client.
+    ranks: BTreeSet<(usize, Reverse<u64>)>,
+    bytes: usize,
+}
+
+/// The publishers of one client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Share {
+    positions: BTreeSet<u64>,
+    bytes: usize,
+}
+
+impl Share {
+    /// Returns its bytes and its oldest publisher. The share with the greatest rank loses that one.
+    fn rank(&self) -> Option<(usize, Reverse<u64>)> {
+        Some((self.bytes, Reverse(*self.positions.first()?)))
+    }
 }
 
 impl Publishers {
@@ -34,32 +60,67 @@ impl Publishers {
 
     /// Returns the objects that have begun to publish after a position.
     pub(super) fn begun_after(&self, position: u64) -> impl Iterator<Item = &ObjectName> + Clone {
-        self.oldest_first.range(position + 1..).map(|(_, object)| &**object)
+        self.oldest_first.range(position + 1..).map(|(_, (object, _))| &**object)
     }
 
-    pub(super) fn add(&mut self, object: Arc<ObjectName>, since: u64) {
-        self.since.insert(Arc::clone(&object), since);
-        self.oldest_first.insert(since, object);
-        if self.since.len() > PUBLISHERS_MAX {
-            let oldest = self.oldest_first.values().next().map(Arc::clone);
-            self.remove(&oldest.expect("there are publishers"));
+    /// Adds a publisher, and makes room for it.
+    pub(super) fn add(&mut self, object: ObjectName, client: u64, since: u64) {
+        while self.bytes + size(&object) > BYTES_MAX
+            && let Some(&(_, Reverse(oldest))) = self.ranks.last()
+        {
+            self.take(oldest);
         }
+        self.insert(object, client, since);
     }
 
     /// Returns whether the object has published.
     pub(super) fn remove(&mut self, object: &ObjectName) -> bool {
-        self.since.remove(object).and_then(|since| self.oldest_first.remove(&since)).is_some()
+        self.since(object).map(|since| self.take(since)).is_some()
     }
 
     /// Gives the objects of a class its new name, or removes them.
     pub(super) fn class_changed(&mut self, old: &str, new: Option<&str>) {
-        let objects: Vec<_> = self.since.extract_if(.., |object, _| object.class == old).collect();
-        for (object, since) in objects {
-            self.oldest_first.remove(&since);
+        let of_class = self.since.iter().filter(|(object, _)| object.class == old);
+        for since in of_class.map(|(_, since)| *since).collect::<Vec<_>>() {
+            let (object, client) = self.take(since);
             if let Some(class) = new {
                 let object = ObjectName { class: class.into(), name: object.name.clone() };
-                self.add(Arc::new(object), since);
+                self.insert(object, client, since);
             }
+        }
+    }
+
+    fn insert(&mut self, object: ObjectName, client: u64, since: u64) {
+        let (bytes, object) = (size(&object), Arc::new(object));
+        self.bytes += bytes;
+        self.since.insert(Arc::clone(&object), since);
+        self.oldest_first.insert(since, (object, client));
+        self.change_share(client, |share| {
+            share.positions.insert(since);
+            share.bytes += bytes;
+        });
+    }
+
+    fn take(&mut self, since: u64) -> (Arc<ObjectName>, u64) {
+        let (object, client) = self.oldest_first.remove(&since).expect("each publisher is listed");
+        self.bytes -= size(&object);
+        self.since.remove(&object);
+        self.change_share(client, |share| {
+            share.positions.remove(&since);
+            share.bytes -= size(&object);
+        });
+        (object, client)
+    }
+
+    fn change_share(&mut self, client: u64, change: impl FnOnce(&mut Share)) {
+        let mut share = self.of_client.remove(&client).unwrap_or_default();
+        if let Some(rank) = share.rank() {
+            self.ranks.remove(&rank);
+        }
+        change(&mut share);
+        if let Some(rank) = share.rank() {
+            self.ranks.insert(rank);
+            self.of_client.insert(client, share);
         }
     }
 
@@ -68,8 +129,57 @@ impl Publishers {
     }
 
     pub(super) fn load(from: Loading<'_>) -> Result<Self, RestoreError> {
-        let oldest_first: Tracked<u64, Arc<ObjectName>> = from.map(Kind::Publisher)?;
-        let since = oldest_first.iter().map(|(since, it)| (Arc::clone(it), *since)).collect();
-        Ok(Self { oldest_first, since })
+        let mut publishers = Self::default();
+        for (since, (object, client)) in from.map::<u64, (ObjectName, u64)>(Kind::Publisher)?.iter()
+        {
+            publishers.insert(object.clone(), *client, *since);
+        }
+        // The store has them.
+        publishers.oldest_first.take_changes(|_, _| {});
+        Ok(publishers)
+    }
+}
+
+const fn size(object: &ObjectName) -> usize {
+    PUBLISHER_BYTES + object.class.len() + object.name.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many such objects fit.
+    const ROOM: u64 = 512;
+
+    fn object(number: u64) -> ObjectName {
+        let padding = BYTES_MAX / ROOM as usize - PUBLISHER_BYTES - 4;
+        ObjectName { class: "c".repeat(padding), name: format!("{number:04}") }
+    }
+
+    /// Returns the objects that publish, after each was turned on by the client with that number.
+    fn kept(client_of: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut publishers = Publishers::default();
+        for number in 0..2 * ROOM {
+            publishers.add(object(number), client_of(number), number);
+            assert!(publishers.bytes <= BYTES_MAX);
+        }
+        let kept: Vec<_> = (0..2 * ROOM).filter_map(|it| publishers.since(&object(it))).collect();
+        assert!(kept.iter().all(|number| publishers.remove(&object(*number))));
+        assert_eq!(
+            (publishers.bytes, publishers.of_client.len(), publishers.ranks.len()),
+            (0, 0, 0)
+        );
+        kept
+    }
+
+    #[test]
+    fn client_with_many_publishers_loses_only_its_own() {
+        let expected: Vec<_> = (0..10).chain(ROOM + 10..2 * ROOM).collect();
+        assert_eq!(kept(|number| u64::from(number < 10)), expected);
+    }
+
+    #[test]
+    fn oldest_publisher_stops_among_equal_clients() {
+        assert_eq!(kept(|number| number), (ROOM..2 * ROOM).collect::<Vec<_>>());
     }
 }

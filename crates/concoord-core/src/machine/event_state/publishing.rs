@@ -29,11 +29,11 @@ impl State {
 
 impl Machine {
     /// Makes an object publish its changes, if it is one of this process that has any.
-    pub(in crate::machine) fn start_publishing(&mut self, ObjectName { class, name }: ObjectName) {
-        let class = self.class(&class).filter(|_| self.state.has_events());
+    pub(in crate::machine) fn start_publishing(&mut self, object: ObjectName, client: u64) {
+        let class = self.class(&object.class).filter(|_| self.state.has_events());
         if let Some(class) = class.filter(|it| !it.is_hosted() && self.objects.sends_changes(*it)) {
             let class = class.name().to_owned();
-            self.state.events.start_publishing(ObjectName { class, name });
+            self.state.events.start_publishing(ObjectName { class, ..object }, client);
         }
     }
 

@@ -1,14 +1,18 @@
 //! Events: which are published, and what their readers get after trimming, restarts and restores.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::LazyLock;
 
 use concoord_protocol::events::{EventFilter, KEPT_BYTES_MIN, LIMIT_KEYWORD};
 use concoord_protocol::message::Emitted;
 use concoord_protocol::transaction;
+use concoord_protocol::value::Exception;
 use concoord_test::Random;
+use serde::{Deserialize, Serialize};
 
 use super::*;
 use crate::machine::event_state::NoEvents;
+use crate::object::{BoundCall, Context, Object, Output, Reply};
 
 const ALL: &EventFilter = &EventFilter::All;
 
@@ -51,7 +55,7 @@ fn read(
 
 impl Harness {
     fn follow(&mut self, object: &ObjectName) -> u64 {
-        self.apply(Command::Publish(object.clone()));
+        self.apply(Command::Publish(object.clone(), 0));
         self.machine.event_cursor(object, ALL).unwrap()
     }
 
@@ -84,6 +88,51 @@ fn map_publishes_calls_timers_and_lost_sessions_also_while_it_is_deleted() {
         harness.values(&map, ALL, start),
         [put("a", 1), remove("a"), put("b", 2), remove("b")]
     );
+}
+
+/// An embedded class. Each method sends its name as a change, and `fail` then raises an exception.
+#[derive(Default, Serialize, Deserialize)]
+struct Bell(u8);
+
+impl Object for Bell {
+    fn interface(&self) -> &'static Interface {
+        static INTERFACE: LazyLock<Interface> = LazyLock::new(|| {
+            let methods = ["ring(self) -> None", "fail(self) -> None"]
+                .map(|it| Method::declared(it, false))
+                .into();
+            Interface { class: "a.Bell".into(), methods, ..Interface::default() }
+        });
+        &INTERFACE
+    }
+
+    fn call(&mut self, call: &BoundCall<'_>, to: &mut Context<'_>) -> Result<Reply, Exception> {
+        to.notify(Output::Value(call.method().into()));
+        if call.method() == "fail" { Err(call.not_implemented()) } else { Ok(Value::None.into()) }
+    }
+
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        Err(call.not_implemented())
+    }
+
+    fn sends_changes(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn embedded_object_publishes_the_changes_of_calls_that_succeed() {
+    let mut harness = Harness::of(|| {
+        let classes = builtin::classes().with(Bell::default);
+        Machine::new(Hosting { classes, ..Hosting::new("a.Bell") }, machine().state.view)
+    });
+    let (default, named) =
+        (ObjectName::default(), ObjectName { class: "a.Bell".into(), name: String::new() });
+    harness.run(&named, "ring", vec![]);
+    let start = harness.follow(&default);
+    for (object, method) in [(&named, "ring"), (&named, "fail"), (&default, "ring")] {
+        harness.run(object, method, vec![]);
+    }
+    assert_eq!(harness.values(&named, ALL, start), ["ring"; 2].map(Value::from));
 }
 
 #[test]
@@ -185,7 +234,7 @@ fn position_from_the_lost_future_of_a_backup_is_never_valid() {
 fn version_1_has_no_events() {
     let mut harness = Harness::new();
     harness.machine.state.view.version = Version::V1;
-    harness.apply(Command::Publish(map("m")));
+    harness.apply(Command::Publish(map("m"), 0));
     assert!(matches!(harness.machine.event_cursor(&map("m"), ALL), Err(NoEvents::OldCluster)));
     assert_eq!(harness.machine.state.events, Default::default());
 }
@@ -211,7 +260,7 @@ fn emitted(step: u64) -> Option<Vec<Emitted>> {
         let object = hosted(&random.below(3).to_string());
         Emitted { object, value: value.encode().unwrap(), place }
     };
-    (step % 7 != 0).then(|| (0..step as u32 % 4).map(event).collect())
+    (!step.is_multiple_of(7)).then(|| (0..step as u32 % 4).map(event).collect())
 }
 
 impl Lagging {
@@ -312,7 +361,7 @@ fn replicas_that_lag_and_restart_keep_the_same_events_and_readers_miss_none_sile
     for seed in 0..8 {
         let mut random = Random::new(seed);
         let open = Command::Open(ReplicaId(1), ConnectionId(1), Origin::default());
-        let mut log = vec![open, Command::Publish(map("m"))];
+        let mut log = vec![open, Command::Publish(map("m"), 0)];
         log.extend((1..300).map(|sequence| random_entry(sequence, &mut random)));
         log.push(Command::Checkpoint(0));
 
@@ -324,7 +373,8 @@ fn replicas_that_lag_and_restart_keep_the_same_events_and_readers_miss_none_sile
             fast.finish(0);
             fast.store();
             for (object, all) in objects.iter().zip(&mut all).filter(|_| fast.applied > 1) {
-                let after = all.last().map_or(u64::from(*object == map("m")), |last| last.0);
+                let after =
+                    all.last().map_or_else(|| u64::from(*object == map("m")), |last| last.0);
                 all.extend(read(&fast.machine, (object, ALL), after).unwrap());
             }
         }

@@ -44,7 +44,7 @@ impl RequestKey {
             | Command::PauseForUpgrade(_)
             | Command::FirstQuotas(_)
             | Command::Usage(..)
-            | Command::Publish(_)
+            | Command::Publish(..)
             | Command::Wake => None,
         }
     }

@@ -37,6 +37,7 @@ use concoord_protocol::message::{
     Answer, EVENTS, EVENTS_LOST, EventPoll, POLL_KEY_BYTES_MAX, answered_poll, failed_poll,
 };
 use concoord_protocol::value::Exception;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Requests;
 use super::reads::ReadKind;
@@ -237,7 +238,9 @@ impl Requests {
                     let object = &reader.poll.object;
                     if !proposed_at.contains_key(object) && self.queue.len() < QUEUED_MAX {
                         proposed_at.insert(object.clone(), now);
-                        self.queue.push(Command::Publish(object.clone()));
+                        let name = self.connections.origin(connection).client_name;
+                        let client = xxh3_64(name.unwrap_or_default().as_bytes());
+                        self.queue.push(Command::Publish(object.clone(), client));
                         has_queued = true;
                     }
                     waiting.add(id, &reader.poll, now + PUBLISH_DELAY, machine);
