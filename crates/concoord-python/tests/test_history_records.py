@@ -257,7 +257,7 @@ def test_unrecorded_changes_nothing_in_unit_tests() -> None:
     objects = LocalObjects(Vault, Safe)
     assert objects.get(Vault, "a").relay("b", "store", SECRET) == SECRET
     assert objects.get(Safe).store(SECRET) == Safe().store(SECRET)
-    with pytest.raises(TypeError, match="needs a method or a class, not a property"):
+    with pytest.raises(TypeError, match="needs a method, not a property"):
         concoord.unrecorded(property())
 
 

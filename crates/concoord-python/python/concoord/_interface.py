@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import SPECIAL_METHODS
+from concoord._inherited_mark import INTERNAL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -24,7 +25,6 @@ REMOVE = "__concoordremove__"
 """The method that removes an object."""
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"
-INTERNAL = "__concoord_internal__"
 
 NEEDS = "__concoord_needs__"
 """The attribute of a class that lists other classes, which are hosted together with it."""
@@ -101,12 +101,13 @@ def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
     excluded, because their effects may not be part of the object's state.
     """
     found: dict[str, Any] = {}
+    hidden = INTERNAL.methods_of(cls)
     for base in reversed(cls.__mro__[:-1]):
         for name, attribute in vars(base).items():
             if (name.startswith("_") and name not in SPECIAL_METHODS) or name == INIT:
                 continue
             function = attribute.__func__ if isinstance(attribute, staticmethod) else attribute
-            if inspect.isfunction(function) and hasattr(function, INTERNAL) == internal:
+            if inspect.isfunction(function) and (name in hidden) == internal:
                 found[name] = attribute
             else:
                 found.pop(name, None)

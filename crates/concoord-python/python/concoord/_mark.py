@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from concoord._interface import INTERNAL, READ_ONLY
+from concoord._inherited_mark import INTERNAL
+from concoord._interface import READ_ONLY
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +26,11 @@ def readonly(method: F) -> F:
 def internal(method: F) -> F:
     """Mark a method that only other hosted objects may call, through `concoord.get`.
 
-    For clients it does not exist, whatever rights their tokens have.
+    For clients it does not exist, whatever rights their tokens have. Neither does a method that
+    overrides it.
     """
-    setattr(method, INTERNAL, True)
+    if isinstance(method, type):
+        message = "concoord.internal needs a method, not a class"
+        raise TypeError(message)
+    INTERNAL.put_on(method)
     return method
