@@ -166,6 +166,7 @@ class Classes(dict[str, HostedClass]):
             for cls in needed_by(hosted.cls for hosted in self.values()):
                 # Later workers get this name, so it must be one that they can import.
                 name = f"{module_name(cls)}.{cls.__qualname__}"
+                importer.check_needed(name)
                 self._add(name, load_class(name, is_local=False))
         classes = list(self.values())
         modules = imported_since(before)

@@ -69,6 +69,15 @@ class Importer:
             raise ModuleNotFoundError(message, name=name)
         return on_host
 
+    def check_needed(self, class_name: str) -> None:
+        """Refuse a needed class whose file later workers would look for among the sources."""
+        package = self._find_on_host(class_name.partition(".")[0], None)
+        for folder in set(_folders_of(package)) - self._roots:
+            files = _files_of(class_name.rpartition(".")[0])
+            if any(self._is_replicated(folder, file) for file in files):
+                message = f"{class_name} is needed, and is in another folder: name it, too"
+                raise LoadError(message)
+
     def finish(self) -> None:
         """Stop collecting. First add the files that methods import when they are called."""
         scanned: set[str] = set()
