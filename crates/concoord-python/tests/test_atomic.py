@@ -18,7 +18,8 @@ from test_stored_objects import WAKE, continued
 
 import concoord
 from concoord._host.copies import detached
-from concoord.exception import QuotaError
+from concoord._interface import callables_of
+from concoord.exception import QuotaError, TooLargeError, UnblockingReturn
 from concoord.testing import Cluster, LocalObjects
 
 ACCOUNT = "teller.Account"
@@ -542,3 +543,79 @@ def test_hook_that_fails_does_not_keep_its_object() -> None:
     with pytest.raises(LookupError):
         objects.remove(Broken)
     assert objects.names(Broken) == objects.emitted(Broken) == []
+
+
+def test_hook_that_fails_does_not_undo_a_transaction() -> None:
+    objects = LocalObjects(Broken)
+    objects.get(Broken).touch()
+    with objects.transaction():
+        objects.get(Broken, "other").touch()
+        objects.remove(Broken)
+    assert objects.names(Broken) == ["other"]
+    with pytest.raises(LookupError):
+        objects.advance()
+
+
+class Talkative(Broken):
+    def __concoord_removing__(self) -> None:
+        concoord.emit(bytes(5 << 20))
+
+
+def test_hook_that_exceeds_a_limit_does_not_keep_its_object() -> None:
+    objects = LocalObjects(Talkative)
+    objects.get(Talkative).touch()
+    with pytest.raises(TooLargeError):
+        objects.remove(Talkative)
+    assert objects.names(Talkative) == []
+
+
+class Closing(Broken):
+    @concoord.atomic
+    def __concoord_removing__(self) -> None:
+        concoord.emit("closed")
+        raise UnblockingReturn(None, {})
+
+
+def test_removing_hook_may_end_by_waking_calls() -> None:
+    objects = LocalObjects(Closing)
+    objects.get(Closing).touch()
+    assert objects.remove(Closing)
+    assert objects.emitted(Closing) == ["closed"]
+
+
+class Parts:
+    @concoord.internal
+    def overridden(self) -> None:
+        pass
+
+    @concoord.internal
+    @staticmethod
+    def static() -> None:
+        pass
+
+    @(lambda method: lambda self: method(self))
+    @concoord.internal
+    def wrapped(self) -> None:
+        pass
+
+
+class MoreParts(Parts):
+    def overridden(self) -> None:
+        pass
+
+    def public(self) -> None:
+        pass
+
+
+def test_method_stays_internal_under_decorators_and_in_subclasses() -> None:
+    assert list(callables_of(MoreParts)) == ["public"]
+    assert list(callables_of(MoreParts, internal=True)) == ["overridden", "static", "wrapped"]
+
+
+def test_needed_class_in_another_folder_must_be_named(tmp_path) -> None:
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "lib" / "pages.py").write_text("class Page: pass\n")
+    (tmp_path / "book.py").write_text("import pages\nclass Book: __concoord_needs__ = [pages.Page]")
+    folders = f"{tmp_path}{os.pathsep}{tmp_path / 'lib'}"
+    with WorkerProcess("book.Book", folder=folders) as worker:
+        assert "pages.Page is needed, and is in another folder" in str(worker.loaded)

@@ -31,6 +31,8 @@ from concoord.exception import (
 )
 
 if TYPE_CHECKING:
+    from typing_extensions import Self
+
     from concoord._block import Placeholder
     from concoord._host.host import Step
     from concoord._host.waits import Key
@@ -95,8 +97,15 @@ class LocalObjects:
             return self._host.exists(*self._key(cls, name))
 
     def remove(self, cls: type, name: str = "") -> bool:
-        """Remove an object with its timers, as a client does. Return whether it existed."""
-        return cast("bool", self._call(self._key(cls, name), None, REMOVE))
+        """Remove an object with its timers, as a client does. Return whether it existed.
+
+        Then raise an exception of `__concoord_removing__`. In a transaction, `advance` does that.
+        """
+        earlier = len(self._failures)
+        existed = cast("bool", self._call(self._key(cls, name), None, REMOVE))
+        if len(self._failures) > earlier:
+            raise self._failures.pop()
+        return existed
 
     def emitted(self, cls: type, name: str = "") -> list[Any]:
         """Return the values of all events that an object has published with `concoord.emit`."""
@@ -107,7 +116,6 @@ class LocalObjects:
 
     def transaction(self) -> Block:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
-        call_budget.steps = 0
         return _Transaction(self)
 
     def advance(self, seconds: float = 0, **units: float) -> None:
@@ -193,9 +201,7 @@ class LocalObjects:
                 message = f"{class_name} {name!r} is no longer held with fencing token {token}"
                 raise FenceError(message)
             if method == REMOVE:
-                existed = host.remove(*key)
-                self._raise_failure()
-                return existed
+                return host.remove(*key)
             function = (host.creator if method == CREATE else host.method)(*key, method)
             if function is None:
                 message = f"{key[0]} has no public method '{method}'"
@@ -246,6 +252,11 @@ class _Transaction(Block):
     def __init__(self, objects: LocalObjects) -> None:
         super().__init__()
         self._objects = objects
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        call_budget.steps = 0
+        return self
 
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         if not isinstance(callee, tuple) or callee[0] is not self._objects:

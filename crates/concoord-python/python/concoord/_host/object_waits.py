@@ -62,7 +62,7 @@ class ObjectWaits(Waits):
         return self._parked, self._timers, self._owned, self._lost, self.last_number
 
     def is_plain(self) -> bool:
-        """Return whether nothing in it can change in place, or be a part of the object."""
+        """Return whether a shallow copy is enough for an undo."""
         self._has_plain_calls = self._has_plain_calls or all(
             it.queue is None and type(it.value) in IMMUTABLE for it in self._parked.values()
         )

@@ -135,7 +135,7 @@ class StoreHost(Host):
     def begin_step(self, step: Step, /) -> Any:
         """Begin a step. Each call passes here, so the usual case calls no further method.
 
-        For a plain method of an object that exists, return what `method` would.
+        Return the bound method if it is plain and its object exists, and otherwise `None`.
         """
         call_budget.steps = 0
         if self._removed:
@@ -300,15 +300,22 @@ class StoreHost(Host):
             instance, emitted = self._peek(key), len(self.outbox)
             try:
                 if instance is not None:
-                    self._resume(key, _waits.current().step)
-                    getattr(instance, REMOVING_HOOK)()
-            except RefusedError:
-                raise
+                    self._call_removing_hook(key)
             except BaseException as error:
+                if type(error) is RefusedError:
+                    raise
                 # A broken object must not be able to stay for ever.
                 del self.outbox[emitted:]
                 self._report_failure(key, instance, REMOVING_HOOK, error)
         return self._remove(*key)
+
+    def _call_removing_hook(self, key: Key) -> None:
+        # Without a step, the hook can't make the client wait.
+        hook = getattr(self._enter(key), REMOVING_HOOK)
+        try:
+            hook()
+        except UnblockingReturn as error:
+            _waits.current().blocking_outcome(error)
 
     def _remove(self, class_name: str, name: str) -> bool:
         return self.exists(class_name, name) and super().remove(class_name, name)

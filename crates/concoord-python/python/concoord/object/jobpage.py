@@ -39,8 +39,9 @@ class JobPage:
 
     def __concoord_removing__(self) -> None:
         """Stay. No worker would find the jobs of this page again."""
-        message = "a page is part of a queue, and is removed with its last job"
-        raise RefusedError(message)
+        if self.keys or self.children:
+            message = "a page is part of a queue, and is removed with its last job"
+            raise RefusedError(message)
 
     @concoord.internal
     def fill(self, keys: list[str], children: list[str]) -> None:
