@@ -17,6 +17,8 @@ const ATTRIBUTES_MAX = 4;
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
 const ROW_LIFETIME_MS = 5000;
+/** So is any other row after this time, since a change by `__concoord_lost__` may have no record. */
+const RECORDED_ROW_LIFETIME_MS = 30_000;
 
 /** The address of the previous page, by the address of a page. The cluster lists only forward. */
 const previous = new Map();
@@ -72,8 +74,9 @@ export class ObjectTable {
     const isBehind = page && !isFirst && (page.lost || page.next !== page.latest);
     const keys = new Set(page?.records.map(keyOf));
     for (const [key, row] of this.#rows) {
-      const isOld = performance.now() - row.at > ROW_LIFETIME_MS;
-      row.isStale ||= page && !isBehind && row.hasHistory ? keys.has(key) : isOld;
+      const age = performance.now() - row.at;
+      const isFollowed = page && !isBehind && row.hasHistory;
+      row.isStale ||= isFollowed ? keys.has(key) || age > RECORDED_ROW_LIFETIME_MS : age > ROW_LIFETIME_MS;
     }
     // On a busy class, the cursor moves on only when all rows are read again.
     if (!isBehind || [...this.#rows.values()].every((row) => row.isStale)) this.#latest = page?.latest ?? null;

@@ -74,9 +74,33 @@ def test_gateway_under_another_path_of_the_origin_does_not_get_the_token(page: P
             response=route.fetch(url=route.request.url.replace("/other/", "/"))
         ),
     )
-    for tab in (page.context.new_page(), page):
-        tab.goto("/other/")
+    other = page.context.new_page()
+    other.goto("/other/")
+    # Messages on a channel arrive in order. So once a third tab has its token from the first one,
+    # any answer to the second one has been sent.
+    third = page.context.new_page()
+    third.goto("/")
+    expect(third.locator("#health")).to_contain_text("Serving")
+    page.goto("/other/")
+    for tab in (other, page):
         expect(tab.get_by_label("Token")).to_be_focused()
+        assert tab.evaluate("Object.keys(sessionStorage)") == ([] if tab is other else ["token /"])
+
+
+def test_table_shows_a_change_that_has_no_record(api: Api, page: Page) -> None:
+    call(api, "unnoticed", "deposit", 1)
+    page.route(
+        "**/v1/history?*", lambda route: route.fulfill(json=route.fetch().json() | {"records": []})
+    )
+    panel(page, "Classes").get_by_role("link", name="Account").click()
+    page.get_by_role("searchbox").fill("unnoticed")
+    expect(rows(page.locator("#page"))).to_have_count(1)
+    balance = rows(page).first.locator("td").nth(2)
+    expect(balance).to_have_text("1")
+    call(api, "unnoticed", "deposit", 1)
+    page.evaluate("performance.now = Date.now")
+    expect(balance).to_have_text("2")
+    page.unroute_all(behavior="ignoreErrors")
 
 
 def test_table_has_a_search_and_pages_that_survive_back_and_reload(api: Api, page: Page) -> None:
