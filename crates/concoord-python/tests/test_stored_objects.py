@@ -19,6 +19,7 @@ import pytest
 import stored
 from frames import CallInfo, Parked, Raised, Woken, WorkerProcess
 
+from concoord._host import waits
 from concoord._host.classes import Classes, HostedClass
 from concoord._host.objects import Objects
 
@@ -414,6 +415,11 @@ def test_signal_with_a_handler_does_not_end_an_idle_worker() -> None:
         for _ in range(20):
             worker.process.send_signal(signal.SIGUSR1)
             assert look(worker, 1)[0] == []
+
+
+def test_parked_call_of_version_1_is_pickled_with_the_four_fields_of_release_2_0() -> None:
+    fields = (waits.Command(waits.Client(7, 0), 1, "acquire"), "key", None, None)
+    assert waits.Parked(*fields).__reduce_ex__(4)[1] == (waits.Parked, *fields)
 
 
 def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None:
