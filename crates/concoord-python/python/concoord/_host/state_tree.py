@@ -2,7 +2,9 @@
 
 This runs on one replica only, so it must change nothing. It reads values through the methods of
 built-in classes, and never through those that a user's class may override: no property, `__repr__`,
-`__getattr__`, `__iter__` or `__missing__` runs. Even `isinstance` would read `__class__`.
+`__getattr__`, `__iter__` or `__missing__` runs. Even `isinstance` would read `__class__`. The one
+exception: a lookup in a dict, or a walk through an `OrderedDict`, runs `__hash__` and `__eq__` of
+its keys.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ QUEUE = "_concoord_queue"
 """The attribute for the `Queue` in a `BlockingReturn` of `concoord.threadingobject`."""
 
 SINCE = "_since_ms"
-"""The attribute of an owned lock that has the result of `now_ms` for each holder, in order."""
+"""The attribute of an owned lock: when each holder acquired it, in milliseconds since 1970."""
 
 IS_PLAIN = "_concoord_is_plain"
 """The attribute of a `BlockingReturn` that says that its call is a `PlainCommand`."""
@@ -90,7 +90,7 @@ class Parked(NamedTuple):
     queue: Queue | None
     """The queue that contains the call. It is notified when the call ends."""
     since_ms: int | None = None
-    """The result of `now_ms` when the call began to wait."""
+    """When the call began to wait, in milliseconds since 1970."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Leave out a missing time: release 2.0 knows only the other fields."""
