@@ -10,7 +10,13 @@ import pytest
 
 import concoord
 from concoord import Caller, decode, encode
-from concoord.exception import NoSuchJobError, QuotaError, RefusedError, TooLargeError
+from concoord.exception import (
+    AccessDeniedError,
+    NoSuchJobError,
+    QuotaError,
+    RefusedError,
+    TooLargeError,
+)
 from concoord.object import jobpage
 from concoord.object.jobpage import JobPage
 from concoord.object.jobs import Jobs
@@ -272,6 +278,10 @@ class Shop:
         return started
 
     @concoord.atomic
+    def plan(self):
+        concoord.get(Jobs, "q").check_planner()
+
+    @concoord.atomic
     def vandalize(self, job):
         concoord.remove(concoord.get(StoredJob, job))
 
@@ -349,6 +359,16 @@ def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch
     while taken := take(queue):
         assert queue.finish(taken[0]["id"], taken[0]["token"], b"")
     assert len(queue.find("done")["jobs"]) == 30
+
+
+def test_queue_remembers_a_planner_until_its_session_ends(objects):
+    queue = objects.get(Jobs, "q")
+    for _ in range(2):
+        queue.permit_rule()
+    objects.get(Shop).plan()
+    objects.end_session()
+    with pytest.raises(AccessDeniedError):
+        objects.get(Shop).plan()
 
 
 def test_queue_reaches_no_job_of_another(objects):

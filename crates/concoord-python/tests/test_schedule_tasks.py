@@ -16,7 +16,6 @@ from dev import CONCOORD, until
 import concoord
 from concoord.aio.schedule import Schedule as AwaitedSchedule
 from concoord.exception import AccessDeniedError, RefusedError
-from concoord.object.jobs import PERMITS_MAX
 from concoord.proxy.jobs import Jobs
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
@@ -168,25 +167,22 @@ def test_rule_with_a_task_needs_the_right_to_call_its_queue(cluster, jobs, sched
     with connect("reader", "--read", "Jobs/*") as reader:
         with pytest.raises(AccessDeniedError):
             reader.set_rule(**rule)
-        assert define(reader, queue, None) is define(reader, queue, "invented") is False
-    assert (concoord.exists(schedule), concoord.exists(jobs)) == (False, False)
+        assert not concoord.exists(jobs)
+        # Neither the call of another session helps, nor one for another queue.
+        jobs._call("permit_rule")
+        for client, name in (reader, queue), (schedule, "other"):
+            with pytest.raises(AccessDeniedError, match="has not called permit_rule"):
+                define(client, name)
+    assert not concoord.exists(schedule)
     with connect("planner", "--call", f"Jobs/{queue}.permit_rule") as planner:
         planner.set_rule(**rule)
     assert schedule.rule().queue == queue
 
 
-def define(schedule: Schedule, queue: str, permit: str | None) -> bool:
+def define(schedule: Schedule, queue: str) -> bool:
     rule = {"every_ms": 3_600_000, "cron": None, "timezone": "UTC", "catch_up": True}
     task, due_ms = {"queue": queue, "task": "report"}, schedule._call("now") + 3_600_000
-    return schedule._call("define", rule, due_ms, task, {"every_ms": 3_600_000}, permit=permit)
-
-
-def test_permit_is_for_one_rule_and_one_queue_and_the_oldest_is_forgotten(jobs, schedule):
-    for number in range(PERMITS_MAX + 1):
-        jobs._call("permit_rule", str(number))
-    queue = jobs._client.name
-    attempts = ("other", "1"), (queue, "0"), (queue, "1"), (queue, "1")
-    assert [define(schedule, *each) for each in attempts] == [False, False, True, False]
+    return schedule._call("define", rule, due_ms, task, {"every_ms": 3_600_000})
 
 
 def test_error_names_the_upgrade_that_adds_jobs():

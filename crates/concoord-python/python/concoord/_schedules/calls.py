@@ -116,16 +116,12 @@ class ScheduleCalls(abc.ABC):
         status = await self.call(self.client, "status")
         if task is not None:
             self._require("paused" in status, "a rule with a task")
+            await self.call(self.client.object(_Queue, task["queue"]), "permit_rule")
         is_defined = status["rule"] is not None and not replace
-        # Repeat if, between these calls, a later due time was assigned or the permit forgotten.
+        # Repeat if a later due time was assigned between these calls.
         while not is_defined:
-            new: dict[str, Any] = {"replace": replace}
-            if task is not None:
-                new["task"], new["permit"] = task, secrets.token_hex(12)
-                queue = self.client.object(_Queue, task["queue"])
-                await self.call(queue, "permit_rule", new["permit"])
             now_ms = await self.call(self.client, "now")
-            new["timetable"] = task and rule.timetable(now_ms)
+            new = {"replace": replace, "task": task, "timetable": task and rule.timetable(now_ms)}
             arguments = vars(rule), rule.after(now_ms)
             is_defined = await self.call(
                 self.client, "define", *arguments, **(new if "paused" in status else {})

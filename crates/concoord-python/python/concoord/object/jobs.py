@@ -26,7 +26,13 @@ import uuid
 from typing import Any
 
 import concoord
-from concoord.exception import BlockingReturn, NoSuchJobError, QuotaError, RefusedError
+from concoord.exception import (
+    AccessDeniedError,
+    BlockingReturn,
+    NoSuchJobError,
+    QuotaError,
+    RefusedError,
+)
 from concoord.object.jobpage import JobPage, add_at_root, discard_at_root
 from concoord.object.storedjob import (
     CANCELLED,
@@ -63,9 +69,6 @@ TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
 
-PERMITS_MAX = 1000
-"""So many unused permits are kept. A client whose permit is forgotten gives it again."""
-
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
@@ -86,7 +89,8 @@ class Jobs:
         self.takers: dict[Any, tuple[int, dict[str, int | None]]] = {}
         """The calls of `take` that wait, each with its timer and the limits of its tasks."""
         self.is_reminding = False
-        self.permits: list[str] = []
+        self.planners: set[int] = set()
+        """The sessions that have called `permit_rule`."""
 
     @concoord.atomic
     def start(
@@ -150,20 +154,23 @@ class Jobs:
         check_number("seconds", seconds)
         self.keep = seconds
 
-    def permit_rule(self, permit: str) -> None:
-        """Let one `Schedule.define` with this random text set a rule that starts jobs here.
+    def permit_rule(self) -> None:
+        """Let the session of the caller set rules of `Schedule` that start jobs here.
 
         Replicas check no rights when a schedule starts a job. This call is where they do.
         """
-        check_name("a permit", permit)
-        self.permits = [*self.permits, permit][-PERMITS_MAX:]
+        session = concoord.caller().session
+        if session not in self.planners:
+            self.planners.add(session)
+            concoord.call_when_lost(session, "_forget_planner", session)
 
     @concoord.internal
-    def use_permit(self, permit: str | None) -> None:
-        """Forget a permit. Raise `LookupError` if no client has given it."""
-        if permit not in self.permits:
-            raise LookupError(permit)
-        self.permits.remove(permit)
+    @concoord.readonly
+    def check_planner(self) -> None:
+        """Raise `AccessDeniedError` unless the session of the caller has called `permit_rule`."""
+        if concoord.caller().session not in self.planners:
+            message = f"this session has not called permit_rule of {concoord.object_name()!r}"
+            raise AccessDeniedError(message)
 
     @concoord.readonly
     def counts(self) -> dict[str, Any]:
@@ -341,6 +348,9 @@ class Jobs:
                 f"whose names begin with {_name_of('')!r}"
             )
             raise RefusedError(message)
+
+    def _forget_planner(self, session: int) -> None:
+        self.planners.discard(session)
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
         """Update the index and the counters, and wake calls. Return whether there is a move."""

@@ -36,7 +36,7 @@ import time
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import concoord
-from concoord.exception import BlockingReturn, ObjectRemovedError
+from concoord.exception import AccessDeniedError, BlockingReturn, ObjectRemovedError
 from concoord.object import _timetable
 
 if TYPE_CHECKING:
@@ -146,13 +146,11 @@ class Schedule:
         timetable: _timetable.Timetable | None = None,
         *,
         replace: bool = True,
-        permit: str | None = None,
     ) -> bool:
         """Set the rule, unless there is one and `replace` is False.
 
-        A task needs a `permit` that the client has given to `Jobs.permit_rule` of its queue.
-        Return False if the client must try again: the queue lacks that permit, or `first_due_ms` is
-        no longer the next due time.
+        A task needs an earlier call of `Jobs.permit_rule` of its queue, in the same session.
+        Return False if the client must try again: `first_due_ms` is no longer the next due time.
         """
         if not isinstance(rule, dict):
             message = f"a rule is a dict, not {type(rule).__name__}"
@@ -162,10 +160,10 @@ class Schedule:
             _check_version()
             _check_time(_timetable.after(timetable or {}, first_due_ms), after_ms=first_due_ms)
             try:
-                self._use_permit(task["queue"], permit)
-            except LookupError:
+                self._check_planner(task["queue"])
+            except AccessDeniedError:
                 self._remove_if_unused()
-                return False
+                raise
         if self.rule is not None and not replace:
             return True
         # Another timetable for the same rule comes from newer time zone data.
@@ -425,8 +423,8 @@ class Schedule:
             self.retry_at_ms = _now_ms() + CHECK_INTERVAL_MS
 
     @_atomic
-    def _use_permit(self, queue: str, permit: str | None) -> None:
-        _queue(queue).use_permit(permit)
+    def _check_planner(self, queue: str) -> None:
+        _queue(queue).check_planner()
 
     @_atomic
     def _start_job(self) -> None:
