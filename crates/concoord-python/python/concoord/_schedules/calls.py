@@ -12,32 +12,27 @@ import abc
 import logging
 import os
 import secrets
-import threading
 import time
-from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from concoord._client.batch import Call
-from concoord._client.later import hub
+from concoord._client.background import NO_REPLY, send_in_background
 from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs.start import JOBS
 from concoord._schedules.rules import Rule, StoredRule, read_rule
 from concoord.exception import (
     AccessDeniedError,
-    CallTimeoutError,
     ClosedError,
-    ConcoordError,
     LockLost,
     ObjectRemovedError,
     QuotaError,
     SessionExpiredError,
-    UnreachableError,
 )
 from concoord.object.schedule import TIME_MAX_MS, check_seconds
 
 if TYPE_CHECKING:
     import datetime
     from collections.abc import Callable, Coroutine
+    from concurrent.futures import Future
 
     from concoord._concoord import Client
 
@@ -56,8 +51,6 @@ _RECONNECT_SECONDS = 1
 
 _SKIP_INTERVAL_MS = 5000
 """Within this time, one `take` skips to the latest due time only once."""
-
-_NO_REPLY = CallTimeoutError, UnreachableError
 
 _log = logging.getLogger("concoord.schedule")
 
@@ -268,7 +261,7 @@ class ScheduleCalls(abc.ABC):
                 return
             except LockLost as error:
                 _log.warning("%s", error)
-            except (*_NO_REPLY, SessionExpiredError, QuotaError, AccessDeniedError) as error:
+            except (*NO_REPLY, SessionExpiredError, QuotaError, AccessDeniedError) as error:
                 if self.client.health()[0] == "closed":
                     return
                 _log.warning("the schedule %r will try again: %s", self.client.name, error)
@@ -372,35 +365,3 @@ class BaseRun:
     def __repr__(self) -> str:
         """Return the name of the schedule, the due time and the attempt."""
         return f"<Run of {self._client.name!r} due {self.due}, attempt {self.attempt}>"
-
-
-def send_in_background(client: Client, method: str, *args: Any) -> Future[Any]:
-    """Repeat a call until the cluster runs it. The caller does not wait, so Ctrl-C works.
-
-    Without the repetition, a session that survives an outage would hold its run for ever. Return
-    the future of the first attempt.
-    """
-    # A token may lack the right for good. One that has expired can't keep its session for long.
-    denied_until = time.monotonic() + client.timeout
-
-    def repeat(future: Future[Any]) -> None:
-        error = future.exception()
-        is_denied = isinstance(error, AccessDeniedError) and time.monotonic() < denied_until
-        if isinstance(error, _NO_REPLY):
-            send()
-        elif is_denied or isinstance(error, QuotaError):
-            later = threading.Timer(_RECONNECT_SECONDS, send)
-            later.daemon = True
-            later.start()
-
-    def send() -> Future[Any]:
-        try:
-            (future,) = hub().start(client, [Call(method, args, {})])
-        except ConcoordError as error:
-            future = Future()
-            future.set_exception(error)
-        else:
-            future.add_done_callback(repeat)
-        return future
-
-    return send()
