@@ -30,6 +30,7 @@ from concoord.exception import (
     JobFailedError,
     NoSuchJobError,
     NoSuchMethodError,
+    QuotaError,
     RefusedError,
 )
 from concoord.proxy.jobs import Jobs
@@ -426,6 +427,27 @@ def test_further_signals_do_not_end_the_hand_back(jobs, monkeypatch):
     handle = stop.start()
     jobs.run_forever()
     assert outcomes(jobs, handle) == ["handed_back"]
+
+
+@pytest.mark.parametrize("error", [QuotaError, asyncio.TimeoutError])
+def test_failed_hand_back_is_repeated_while_the_proxy_is_open(jobs, monkeypatch, caplog, error):
+    call = worker_module.call
+
+    async def fail_hand_back(client, method, args, kwargs):
+        if method == "hand_back":
+            raise error
+        return await call(client, method, args, kwargs)
+
+    @jobs.task
+    async def hang(job):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(worker_module, "call", fail_hand_back)
+    handle = hang.start()
+    with jobs.worker():
+        until(lambda: handle.status() == "running")
+    until(lambda: outcomes(jobs, handle) == ["handed_back"])
+    assert "will hand back later" in caplog.text
 
 
 def test_sigterm_for_a_forked_child_ends_only_that(jobs, spawn):

@@ -24,6 +24,7 @@ from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
+from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._concoord import decode
 from concoord._jobs.attempt import PASSING, RETRY_SECONDS, AsyncJob, Job, encoded_result, log
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 CONCURRENCY = 10
 
 HAND_BACK_SECONDS = 5
-"""How long a worker that stops tries to reach the cluster."""
+"""How long a worker that stops waits for the cluster."""
 
 Outcome = bytes | BaseException
 """How a task has ended: with an encoded result, or with an exception."""
@@ -82,8 +83,17 @@ class Worker:
                 each.cancel()
             self._threads.close()
             await asyncio.wait([taking])
-            with contextlib.suppress(ConcoordError, asyncio.TimeoutError):
-                await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS)
+            await self._hand_back()
+
+    async def _hand_back(self) -> None:
+        try:
+            await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS)
+        except (*PASSING, asyncio.TimeoutError) as error:
+            # The session may outlive this worker, and would then hold its jobs.
+            log.warning("the worker of %r will hand back later: %r", self._client.name, error)
+            send_in_background(self._client, "hand_back", self._name)
+        except ConcoordError as error:
+            log.info("the worker of %r can't hand back: %s", self._client.name, error)
 
     async def _take_forever(self) -> None:
         policies = {name: vars(task.policy) for name, task in self._tasks.items()}
