@@ -347,6 +347,18 @@ def test_key_with_a_greater_limit_uses_all_its_slots_after_older_jobs(objects):
     assert [it["id"] for it in queue.take("worker", {"task": POLICY}, 9, 0)] == ["d", "e", "f"]
 
 
+def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelled(objects):
+    def taken():
+        return [it["id"] for it in queue.take("worker", {"task": POLICY}, 9, 0)]
+
+    queue = objects.get(Jobs)
+    for name, per_key in zip("abcd", [1, 1, 3, 3], strict=True):
+        queue.start("task", id=name, key="key", per_key=per_key)
+    assert taken() == ["a"]
+    queue.cancel("b")
+    assert taken() == ["c", "d"]
+
+
 def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch):
     monkeypatch.setattr(jobpage, "KEYS_MAX", 4)
     queue = objects.get(Jobs)

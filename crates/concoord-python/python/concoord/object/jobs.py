@@ -367,10 +367,11 @@ class Jobs:
 
     def _leave(self, place: Place, *, keeps_slot: bool) -> None:
         state, _, task, id, key, _ = place
-        is_listed = discard_at_root(self._root(state), _entry(place))
-        if is_listed or (state == READY and discard_at_root(self.active, _blocked_entry(place))):
+        if discard_at_root(self._root(state), _entry(place)) or (
+            state == READY and discard_at_root(self.active, _blocked_entry(place))
+        ):
             self._count(task, state, -1)
-        if key is not None and is_listed and state in (READY, RUNNING) and not keeps_slot:
+        if key is not None and state in (READY, RUNNING) and not keeps_slot:
             discard_at_root(self.active, f"slot\t{task}\t{key}\t{id}")
             self._unblock(task, key)
         if state == RUNNING:
@@ -379,8 +380,9 @@ class Jobs:
     def _arrive(self, place: Place, *, has_slot: bool) -> None:
         state, _, task, _, key, _ = place
         self._count(task, state, 1)
-        if state == READY and key is not None and not has_slot and not self._take_slot(place):
+        if state == READY and key is not None and not has_slot:
             self._insert(_blocked_entry(place))
+            self._unblock(task, key)
             return
         self._insert(_entry(place))
         if state == READY:
@@ -388,23 +390,16 @@ class Jobs:
         elif state in FINISHED:
             self.totals[state] += 1
 
-    def _take_slot(self, place: Place) -> bool:
-        _, _, task, id, key, per_key = place
-        slots = f"slot\t{task}\t{key}\t"
-        is_free = len(self.active.scan(slots, per_key)) < per_key
-        if is_free:
-            self._insert(slots + id)
-        return is_free
-
     def _unblock(self, task: str, key: str) -> None:
         """Give the free slots of a key to its first jobs. Their limits may differ."""
+        slots = f"slot\t{task}\t{key}\t"
         while entries := self.active.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
             *_, order, per_key, _, id = entries[0].split("\t")
-            place = READY, order, task, id, key, int(per_key)
-            if not self._take_slot(place):
+            if len(self.active.scan(slots, int(per_key))) >= int(per_key):
                 return
             discard_at_root(self.active, entries[0])
-            self._insert(_entry(place))
+            self._insert(slots + id)
+            self._insert(_entry((READY, order, task, id, key, int(per_key))))
             self._offer(task)
 
     def _root(self, entry: str) -> JobPage:
