@@ -10,8 +10,11 @@ import pytest
 
 import concoord
 from concoord import Caller, decode, encode
+from concoord._host import object_waits
+from concoord._host.waits import Client, Command
 from concoord.exception import (
     AccessDeniedError,
+    BlockingReturn,
     NoSuchJobError,
     QuotaError,
     RefusedError,
@@ -357,6 +360,19 @@ def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelle
     assert taken() == ["a"]
     queue.cancel("b")
     assert taken() == ["c", "d"]
+
+
+def test_call_that_parks_is_checked_alone_for_the_undo(monkeypatch):
+    def park(number, value):
+        monkeypatch.setattr(type(waits), "command", Command(Client(1, 0), number, "wait"))
+        waits.blocking_outcome(BlockingReturn(value))
+        return waits.is_plain()
+
+    waits, checked, is_plain = object_waits.ObjectWaits(), [], object_waits._is_plain
+    monkeypatch.setattr(object_waits, "_is_plain", lambda it: checked.append(it) or is_plain(it))
+    assert all(park(number, None) for number in range(100))
+    assert len(checked) <= 101
+    assert (park(100, []), park(101, None)) == (False, False)
 
 
 def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch):

@@ -6,12 +6,12 @@ import collections
 from typing import TYPE_CHECKING, Any
 
 from concoord._host.copies import IMMUTABLE
-from concoord._host.waits import Command, Timer, Waits
+from concoord._host.waits import Command, Timer, Waits, call_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from concoord._host.waits import Key, Queue
+    from concoord._host.waits import Key, Parked, Queue
 
 OWN: Key = ("", "")
 """The key of the object in its own `Waits`. So its record does not name its class."""
@@ -63,9 +63,7 @@ class ObjectWaits(Waits):
 
     def is_plain(self) -> bool:
         """Return whether a shallow copy is enough for an undo."""
-        self._has_plain_calls = self._has_plain_calls or all(
-            it.queue is None and type(it.value) in IMMUTABLE for it in self._parked.values()
-        )
+        self._has_plain_calls = self._has_plain_calls or all(map(_is_plain, self._parked.values()))
         if not self._has_plain_calls:
             return False
         for timer in self.timers:
@@ -75,8 +73,10 @@ class ObjectWaits(Waits):
 
     def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
         """Park the current call or wake others, as `Waits.blocking_outcome` does."""
-        self._has_plain_calls = False
-        return super().blocking_outcome(error)
+        outcome = super().blocking_outcome(error)
+        if outcome is not None and outcome[0] and self.command is not None:
+            self._has_plain_calls &= _is_plain(self._parked[call_id(self.command)])
+        return outcome
 
     def move(self, command: Command, queue: Queue) -> bool:
         """Move a parked call to another queue, as `Waits.move` does."""
@@ -128,3 +128,7 @@ class ObjectWaits(Waits):
     def _stop(self, is_stopped: Any) -> None:
         super()._stop(is_stopped)
         self._lost = {number: call for number, call in self._lost.items() if not is_stopped(call)}
+
+
+def _is_plain(call: Parked) -> bool:
+    return call.queue is None and type(call.value) in IMMUTABLE

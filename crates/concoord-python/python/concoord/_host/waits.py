@@ -184,10 +184,10 @@ class Waits:
 
     def move(self, command: Command, queue: Queue) -> bool:
         """Move a parked call to another queue. Return False if it no longer waits."""
-        parked = self._parked.get(_call_id(command))
+        parked = self._parked.get(call_id(command))
         if parked is None:
             return False
-        self._parked[_call_id(command)] = parked._replace(queue=queue)
+        self._parked[call_id(command)] = parked._replace(queue=queue)
         return True
 
     def wake(self, command: Command, value: Any = True) -> bool:
@@ -195,7 +195,7 @@ class Waits:
         self._check_may_change("wake")
         if not isinstance(command, Command):
             return False
-        parked = self._parked.pop(_call_id(command), None)
+        parked = self._parked.pop(call_id(command), None)
         if parked is None:
             return False
         self._ended.append((parked.command, parked.value if value is True else value))
@@ -215,7 +215,7 @@ class Waits:
                 command = PlainCommand(*command)
             queue = error.__dict__.get(QUEUE)
             parked = Parked(command, self.key, error.returnvalue, queue, now_ms())
-            self._parked[_call_id(command)] = parked
+            self._parked[call_id(command)] = parked
             return True, None
         if isinstance(error, UnblockingReturn):
             for command, value in dict(error.unblockeddict).items():
@@ -343,7 +343,8 @@ def now_ms() -> int | None:
     return None if is_old_worker() else determinism.time_ms()
 
 
-def _call_id(command: Command) -> tuple[int, int]:
+def call_id(command: Command) -> tuple[int, int]:
+    """Return the session and the number of a call."""
     return command.client.session, command.clientcommandnumber
 
 
