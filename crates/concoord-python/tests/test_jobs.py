@@ -288,6 +288,21 @@ def test_waiting_client_gets_the_result_of_a_job_that_is_deleted_at_once(cluster
         assert result.result() == 7
 
 
+def test_large_result_is_read_by_each_of_several_clients(cluster, jobs):
+    async def awaited():
+        async with AsyncJobs(cluster.address, name=jobs._client.name) as other:
+            return await other.handle(handle.id).result(30)
+
+    handle = jobs.task(name="large")(lambda job: bytes(1_500_000)).start()
+    with ThreadPoolExecutor(3) as pool:
+        results = pool.submit(handle.result, 30), pool.submit(asyncio.run, awaited())
+        reply = pool.submit(handle._call, "wait", 30)
+        until(lambda: parked(cluster, jobs) == 3)
+        with jobs.worker():
+            assert [len(it.result()) for it in results] == [1_500_000] * 2
+    assert list(reply.result()) == ["done", None, None]
+
+
 def test_removed_job_frees_its_key_and_its_clients(cluster, jobs):
     first, second = (jobs.start("task", key="key") for _ in range(2))
     jobs._call("take", "worker", {"task": vars(Policy())}, 1)

@@ -15,7 +15,7 @@ from concoord._jobs import tasks
 from concoord._jobs.attempt import AsyncJob, Job
 from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, Worker, logged
-from concoord.object.storedjob import FINISHED
+from concoord.object.storedjob import DONE, FINISHED
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -45,6 +45,8 @@ class Handle(Generic[R]):
         deadline, outcome = tasks.Deadline(self.id, timeout), await self._call("outcome")
         while outcome[0] not in FINISHED:
             outcome = await self._call("wait", deadline.remaining(outcome[0]))
+        if outcome[0] == DONE and outcome[1] is None:  # too large for all that have waited
+            outcome = await self._call("outcome")
         result: R = tasks.result_of(self.id, *outcome)
         return result
 

@@ -227,7 +227,10 @@ class Jobs:
 
     @concoord.atomic
     def wait(self, id: str, seconds: float, _concoord_command: Any = None) -> Outcome:
-        """Return the `outcome` once the job has finished, or after these seconds."""
+        """Return the `outcome` once the job has finished, or after these seconds.
+
+        A large result for which several calls wait is None here. Then call `outcome`.
+        """
         check_number("seconds", seconds)
         if outcome := _existing(id).wait(_concoord_command, min(seconds, WAIT_SECONDS_MAX)):
             return outcome

@@ -44,6 +44,9 @@ NAME_BYTES_MAX = 255
 JOB_BYTES_MAX = 3 << 20
 """Limit for all values of a job together. A worker gets them in one reply."""
 
+REPLIES_BYTES_MAX = 4 << 20
+"""Replicas store the replies of `wait`. If a result would take more in all, clients read it."""
+
 STEP_BYTES = 100
 """What a step or a signal counts beside its name and its value."""
 
@@ -322,7 +325,9 @@ class StoredJob:
         else:
             self.order = f"{(1 << 48) - round(self.changed * 1000):012x}"  # the newest first
         if state in FINISHED and self.waiters:
-            self.queue.end_waits(list(self.waiters), self.outcome())
+            is_large = len(self.result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
+            outcome = (state, None, None) if is_large else self.outcome()
+            self.queue.end_waits(list(self.waiters), outcome)
             while self.waiters:
                 concoord.cancel_later(self.waiters.popitem()[1])
         return before, self._place()

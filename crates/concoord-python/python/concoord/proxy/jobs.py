@@ -13,7 +13,7 @@ from concoord._jobs import tasks
 from concoord._jobs.attempt import AsyncJob, Job
 from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, in_thread, run_until_signal
-from concoord.object.storedjob import FINISHED
+from concoord.object.storedjob import DONE, FINISHED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -44,6 +44,8 @@ class Handle(Generic[R]):
         deadline, outcome = tasks.Deadline(self.id, timeout), self._call("outcome")
         while outcome[0] not in FINISHED:
             outcome = self._call("wait", deadline.remaining(outcome[0]))
+        if outcome[0] == DONE and outcome[1] is None:  # too large for all that have waited
+            outcome = self._call("outcome")
         result: R = tasks.result_of(self.id, *outcome)
         return result
 
