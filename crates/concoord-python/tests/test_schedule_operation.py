@@ -75,7 +75,7 @@ from concoord.proxy.schedule import Schedule
 def job(run):
     print(run.due.date(), run.attempt, run.failures, flush=True)
     os.kill(os.getpid(), 9)
-Schedule({cluster.address!r}, name={name!r}).run_forever(job, max_failures=2)
+Schedule({cluster.address!r}, name={name!r}).run_forever(job, max_failures=1)
 """
     command = [sys.executable, "-c", program]
     ends = [subprocess.run(command, capture_output=True, text=True, check=False) for _ in range(3)]
@@ -84,9 +84,12 @@ Schedule({cluster.address!r}, name={name!r}).run_forever(job, max_failures=2)
     assert "is skipped: 2 attempts have failed" in ends[2].stderr
 
 
-def test_one_lost_attempt_is_repeated_even_if_exceptions_are_not(cluster, connect):
+@pytest.mark.parametrize("max_failures", [1, 3])
+def test_first_lost_attempt_is_repeated_even_if_it_was_the_last(cluster, connect, max_failures):
     deployed, successor, runs = connect(every=DAY), connect(), []
     cluster.advance(days=2)
+    for _ in range(max_failures - 1):
+        deployed.take().release()
     due = deployed.take().due
     deployed.close()
 
@@ -94,8 +97,8 @@ def test_one_lost_attempt_is_repeated_even_if_exceptions_are_not(cluster, connec
         runs.append((run.due, run.failures))
         successor.close()
 
-    successor.run_forever(job, max_failures=1)
-    assert runs == [(due, 1)]
+    successor.run_forever(job, max_failures=max_failures)
+    assert runs == [(due, max_failures)]
 
 
 def test_run_that_exceeds_its_time_limit_goes_to_another_worker(cluster, connect):
@@ -310,6 +313,33 @@ def test_asyncio_cancels_a_job_at_its_time_limit_and_releases_a_cancelled_run(
 
     asyncio.run(main())
     assert (other.take().failures, attempts) == (2, [1, 2])
+
+
+def test_asyncio_repeats_a_run_at_its_time_limit_if_the_cluster_is_late(cluster, connect, name):
+    due, runs = connect(every=DAY).next_due(), []
+    cluster.advance(days=2)
+
+    async def main():
+        async def without_timer(client, method, *args, **kwargs):
+            return await call(client, method, *(args[:1] if method == "begin" else args), **kwargs)
+
+        async def job(run):
+            runs.append((run.due, run.attempt))
+            if len(runs) == 1:
+                await asyncio.Event().wait()
+            if len(runs) == 2:
+                raise asyncio.TimeoutError
+            is_done.set()
+
+        async with AwaitedSchedule(cluster.address, name=name) as schedule:
+            call, schedule._calls.call = schedule._calls.call, without_timer
+            is_done = asyncio.Event()
+            worker = asyncio.create_task(schedule.run_forever(job, max_failures=1, time_limit=0.1))
+            await is_done.wait()
+        await worker
+
+    asyncio.run(main())
+    assert runs == [(due, 1), (due, 2), (due + DAY, 1)]
 
 
 def test_calls_of_a_proxy_of_release_2_0_keep_working(cluster, connect):

@@ -65,6 +65,10 @@ class NotAwaitedError(TypeError):
     """The job of a thread is a coroutine. Unlike other exceptions of a job, this ends the loop."""
 
 
+class TimeLimitError(Exception):
+    """A job was cancelled at its time limit. That counts as a death, and not as an exception."""
+
+
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, and return its result."""
     try:
@@ -272,15 +276,20 @@ class ScheduleCalls(abc.ABC):
     ) -> None:
         max_failures, retry_delay, time_limit = limits
         try:
-            # With `max_failures=1`, a deployment during the job must not lose its due time.
-            if run.failures < max(max_failures, 2):
+            # A deployment during the last attempt must not lose the due time.
+            if run.failures <= max_failures:
                 await self._run_job(job, run, time_limit)
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"
                 _log.error(message, run, run.failures)
+        except TimeLimitError:
+            # The timer of the cluster is late after an election.
+            _log.exception("%r has exceeded its time limit of %s s", run, time_limit)
+            await run._release(0)  # noqa: SLF001 - of this module
+            return
         except BaseException as error:
             if not isinstance(error, Exception) or isinstance(error, NotAwaitedError):
-                run._abandon()  # noqa: SLF001 - of this module
+                run._abandon()  # noqa: SLF001 - as above
                 raise
             if run.failures + 1 < max_failures:
                 _log.exception("%r failed, and will be tried again in %s s", run, retry_delay)

@@ -17,6 +17,7 @@ from concoord._schedules.calls import (
     NOT_GUARDED,
     BaseRun,
     ScheduleCalls,
+    TimeLimitError,
 )
 from concoord._schedules.rules import Rule, StoredRule, read_rule, stored_task
 
@@ -204,4 +205,10 @@ class _AwaitedCalls(ScheduleCalls):
         self, job: Callable[[Any], object], run: BaseRun, limit: float | None
     ) -> None:
         if inspect.isawaitable(result := job(run)):
-            await asyncio.wait_for(result, limit)
+            work = asyncio.ensure_future(result)
+            try:
+                await asyncio.wait_for(work, limit)
+            except asyncio.TimeoutError as error:
+                if work.cancelled():
+                    raise TimeLimitError from error
+                raise

@@ -155,8 +155,8 @@ class Schedule(Proxy):
 
         If `job` raises an exception, the due time is assigned again after `retry_delay` seconds. If
         its process dies, or it takes more than `time_limit` seconds, that happens at once. After
-        `max_failures` such attempts, the schedule continues with the next due time instead. Only an
-        exception can make the first attempt the last one.
+        `max_failures` such attempts, the schedule continues with the next due time instead. But if
+        the last of them has died or taken too long, there is one more.
 
         Failures, refusals by a quota or for an invalid token, and the loss of contact with the
         cluster are logged to `concoord.schedule`. If the schedule is removed, this raises
