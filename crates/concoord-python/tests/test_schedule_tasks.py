@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import datetime
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
@@ -122,6 +123,19 @@ def test_oldest_missed_due_time_of_a_rule_without_a_task_gets_a_job(cluster, job
     cluster.advance(hours=3)
     schedule.set_rule(cron="@hourly", task=jobs.tasks["report"], args=["ada"])
     assert started(jobs, schedule, due + 3 * HOUR) == [id_of(due)]
+
+
+def test_waiting_take_ends_when_the_rule_gets_a_task(jobs, schedule):
+    schedule.set_rule(every=HOUR)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(schedule.take, 30)
+        until(lambda: schedule.text().endswith("1 waiting"))
+        schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+        # The second is a call that has crossed the change.
+        for take in waiting.result, lambda: schedule._call("take", 1, 30):
+            with pytest.raises(RuntimeError, match="starts jobs"):
+                take()
+    assert schedule.text().endswith("0 waiting")
 
 
 def test_job_that_cant_be_started_is_reported_and_tried_again(cluster, jobs, schedule):

@@ -27,7 +27,7 @@ from concoord.exception import (
     QuotaError,
     SessionExpiredError,
 )
-from concoord.object.schedule import TIME_MAX_MS, check_seconds
+from concoord.object.schedule import TIME_MAX_MS, check_seconds, no_runs_error
 
 if TYPE_CHECKING:
     import datetime
@@ -208,8 +208,7 @@ class ScheduleCalls(abc.ABC):
 
     def _check_status(self, status: dict[str, Any], *, ends_at_removal: bool) -> None:
         if status.get("task"):
-            message = f"the schedule {self.client.name!r} starts jobs, so it has no runs to take"
-            raise RuntimeError(message)
+            raise no_runs_error(self.client.name)
         if status["rule"] is not None:
             self._see_rule(StoredRule(**status["rule"]))
         elif ends_at_removal and self._has_seen_rule:

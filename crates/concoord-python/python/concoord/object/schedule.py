@@ -173,6 +173,10 @@ class Schedule:
             return False
         self._end_rule(min(_now_ms(), first_due_ms - 1))
         self.rule, self.task, self.timetable = rule, task, timetable
+        if task is not None:
+            for command in list(self.waiters):
+                self._remove(command)
+                concoord.wake(command, no_runs_error(concoord.object_name()))
         if self.error is not None:
             self.error, self.retry_at_ms = None, 0
         self._begin_rule(first_due_ms)
@@ -217,8 +221,10 @@ class Schedule:
             self._dispatch()
             message = "the schedule was removed"
             raise ObjectRemovedError(message)
+        if self.task is not None:
+            raise no_runs_error(concoord.object_name())
         request = Request(_concoord_command.client.session, request_id)
-        if not self.waiters and self.task is None and self._remaining_ms() == 0:
+        if not self.waiters and self._remaining_ms() == 0:
             return self._assign(request)
         if timeout == 0:
             self._remove_if_unused()
@@ -515,6 +521,11 @@ def _check_version() -> None:
     except (AttributeError, RuntimeError):
         message = "a rule with a task needs ConCoord 2.1 or later on all replicas"
         raise RuntimeError(message) from None
+
+
+def no_runs_error(name: str) -> RuntimeError:
+    """Return the error of `take` for a rule with a task."""
+    return RuntimeError(f"the schedule {name!r} starts jobs, so it has no runs to take")
 
 
 def job_id(name: str, due_ms: int) -> str:
