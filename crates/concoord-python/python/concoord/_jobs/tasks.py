@@ -99,7 +99,10 @@ class BaseTask:
         given = self._parameters.bind_partial(None, *args, **kwargs).arguments
         for name in options:
             if name in self._parameters.parameters and name not in given:
-                message = f"{name}= is an option of start: pass it to the task with start_with"
+                message = (
+                    f"{name}= is an option of start. "
+                    f"To pass it to the task, write task.start_with()({name}=...)"
+                )
                 raise TypeError(message)
         return self._start_with(options, *args, **kwargs)
 

@@ -38,7 +38,7 @@ class JobPage:
         self.keys, self.children = (text.splitlines() for text in state)
 
     def __concoord_removing__(self) -> None:
-        """Stay. No worker would find the jobs of this page again."""
+        """Refuse the removal: no worker would find the jobs of this page again."""
         if self.keys or self.children:
             message = "a page is part of a queue, and is removed with its last job"
             raise RefusedError(message)

@@ -344,7 +344,7 @@ class Jobs:
             self._end_take(command)
 
     def __concoord_removing__(self) -> None:
-        """Stay while there are jobs. No worker would find them again."""
+        """Refuse the removal while there are jobs. No worker would find them again."""
         if self.tasks:
             message = (
                 "the queue still has jobs: first delete them, or remove the objects of StoredJob "
