@@ -109,8 +109,15 @@ impl Scan {
         let mut records = Vec::new();
         let (next, is_lost) = if let Some(after) = self.selection.query.after {
             let next = self.collect(self.blocks(), &mut records).break_value().unwrap_or(latest);
-            // A position beyond the end is one of another cluster.
-            (Some(next), after > latest || self.has_gap(after, next))
+            let mut gaps = self.gaps(after).into_iter().filter(|gap| *gap <= next).peekable();
+            // A position beyond the end is one of another cluster. Earlier ones can't be recognized.
+            let is_lost = gaps.next_if(|gap| *gap <= following(after)).is_some() || after > latest;
+            // The page ends at any other gap, and the next one reports it.
+            let next = gaps.next().map_or(next, |gap| {
+                drop_from(gap, &mut records);
+                previous(gap)
+            });
+            (Some(next), is_lost)
         } else {
             (self.collect(self.blocks().rev(), &mut records).break_value(), false)
         };
@@ -159,23 +166,32 @@ impl Scan {
         ControlFlow::Continue(())
     }
 
-    /// Whether a position after `after`, and up to `last`, is in no intact block. A query that starts
-    /// before all positions starts with the first block in its time.
-    fn has_gap(&self, after: Position, last: Position) -> bool {
-        let last = last.min(previous(self.selection.positions().end));
-        let since_ms = self.selection.times().start;
-        let mut missing = Some(following(after)).filter(|_| after != Position::default());
-        for (_, block) in self.blocks() {
-            let Index { from, until, last_ms, .. } = block.index;
-            match missing {
-                None if last_ms < since_ms => {}
-                None => missing = Some(if block.is_intact() { until } else { from }),
-                Some(it) if block.is_intact() && (from..until).contains(&it) => {
-                    missing = Some(until);
-                }
-                Some(_) => {}
+    /// Returns where the gaps begin that may have had records for the query. One that starts before all
+    /// positions starts with the first block.
+    fn gaps(&self, after: Position) -> Vec<Position> {
+        let (positions, times) = (self.selection.positions(), self.selection.times());
+        let first = self.blocks().next().filter(|_| after == Position::default());
+        let mut end = first.map(|(_, block)| block.index.from).unwrap_or_default();
+        let (mut gaps, mut last_ms) = (Vec::new(), 0);
+        for (_, Block { index, .. }) in self.blocks().filter(|(_, block)| block.is_intact()) {
+            let is_missed = end.max(positions.start) < index.from.min(positions.end);
+            if is_missed && index.first_ms >= times.start && last_ms < times.end {
+                gaps.push(end);
+            }
+            end = index.until;
+            // An empty block only knows when it was written.
+            if index.records_bytes > 0 {
+                last_ms = index.last_ms;
             }
         }
-        missing.is_some_and(|missing| missing <= last)
+        gaps
+    }
+}
+
+/// Removes the records from a position on.
+pub(super) fn drop_from(end: Position, records: &mut Vec<u8>) {
+    let all = std::mem::take(records);
+    for record in split(&all).filter_map(Record::decode).filter(|it| it.position < end) {
+        record.append_to(records);
     }
 }

@@ -232,6 +232,35 @@ fn no_folder_is_created_before_the_first_record() {
     assert!(!folder.path().join("history").exists());
 }
 
+#[tokio::test]
+async fn gap_counts_only_within_the_times_of_the_query() {
+    let history = start(None);
+    append(&history, 1..10);
+    append(&history, 20..30);
+    for (since, until, is_lost) in [(15, 40, true), (5, 15, true), (2, 8, false), (21, 40, false)] {
+        let query = Query { since_ms: Some(since), until_ms: Some(until), ..after(0) };
+        assert_eq!(read(&history, query).await.1.is_lost, is_lost, "{since}..{until}");
+    }
+}
+
+#[tokio::test]
+async fn page_ends_at_a_gap_and_the_next_one_reports_it() {
+    let history = start(None);
+    // A joining replica begins with this range, which is no gap.
+    history.append(&Batch { until: position(1), ..Batch::default() });
+    for entries in [5..10, 20..30, 40..50] {
+        append(&history, entries);
+    }
+    let mut query = after(0);
+    for (entries, is_lost) in [(5..10, false), (20..30, true), (40..50, true)] {
+        let selection = Selection { query: query.clone(), ..Selection::default() };
+        let page = history.read(selection, 0).await.unwrap();
+        let found: Vec<_> = page.records().map(|it| it.position.index).collect();
+        assert_eq!(query.advance(&page), entries.end < 50);
+        assert_eq!((found, page.is_lost), (all(entries), is_lost));
+    }
+}
+
 #[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
