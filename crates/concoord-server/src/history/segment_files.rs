@@ -4,6 +4,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -31,8 +32,9 @@ impl SegmentFiles {
         Self { folder, last_number: 0, open: None }
     }
 
-    /// Reads the indexes of all files, the oldest first. Deletes what follows damage in a file.
-    pub(super) fn load(&mut self) -> Vec<(PathBuf, Blocks)> {
+    /// Returns the path, the blocks and the size of all files, the oldest first. Deletes what follows
+    /// damage in a file, but nothing that it only fails to read.
+    pub(super) fn load(&mut self) -> Vec<(PathBuf, Blocks, u64)> {
         let names = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let mut numbers: Vec<u64> =
             names.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect();
@@ -41,16 +43,22 @@ impl SegmentFiles {
         let (mut loaded, mut until) = (Vec::new(), Position::default());
         for number in numbers {
             let path = self.folder.join(number.to_string());
-            let blocks = load(&path, until, number == self.last_number).unwrap_or_else(|error| {
-                tracing::warn!("the history has a gap: {}: {error}", path.display());
-                Vec::new()
-            });
-            if let Some((last, _)) = blocks.last() {
-                until = last.until;
-                loaded.push((path, blocks));
-            } else {
-                self.delete(&path, false);
+            let mut blocks = Vec::new();
+            match load(&path, number == self.last_number, &mut blocks) {
+                Ok(()) if blocks.is_empty() => {
+                    self.delete(&path, false);
+                    continue;
+                }
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::warn!("the history may have a gap: {}: {error}", path.display());
+                }
             }
+            // A start that could not read the previous file has recorded its end again.
+            blocks.retain(|(index, _)| index.from >= until);
+            until = blocks.last().map_or(until, |(last, _)| last.until);
+            let size = fs::metadata(&path).map_or(0, |it| it.len());
+            loaded.push((path, blocks, size));
         }
         loaded
     }
@@ -112,40 +120,54 @@ impl SegmentFiles {
     }
 }
 
-/// Reads the indexes of a file whose blocks begin at `from` or later, and cuts off the rest. If the
-/// file `may_be_torn`, this also checks the records.
-fn load(path: &Path, mut from: Position, may_be_torn: bool) -> io::Result<Blocks> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let size = file.metadata()?.len();
-    let (mut blocks, mut end) = (Vec::new(), 0);
-    while let Some(index) = read_index(&file, end).filter(|index| index.from >= from) {
-        let offset = end + index.bytes() as u64;
-        let next = offset + index.records_bytes as u64;
-        if next > size || may_be_torn && read_from(&file, offset, &index).is_err() {
-            break;
+/// Reads the indexes of a file, and cuts it at its first invalid block. If the file `may_be_torn`,
+/// this also checks the records.
+fn load(path: &Path, may_be_torn: bool, blocks: &mut Blocks) -> io::Result<()> {
+    let file = File::open(path)?;
+    let (size, mut end, mut from) = (file.metadata()?.len(), 0, Position::default());
+    while end < size {
+        let read = read_index(&file, end).and_then(|index| {
+            let offset = end + index.bytes() as u64;
+            if index.from < from || offset + index.records_bytes as u64 > size {
+                return Err(InvalidData.into());
+            }
+            if may_be_torn {
+                read_from(&file, offset, &index)?;
+            }
+            Ok((index, offset))
+        });
+        match read {
+            Ok((index, offset)) => {
+                (from, end) = (index.until, offset + index.records_bytes as u64);
+                blocks.push((index, offset));
+            }
+            Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
+                if !may_be_torn {
+                    let path = path.display();
+                    tracing::warn!("the history has a gap: {path} is damaged at byte {end}");
+                }
+                return truncate(path, end);
+            }
+            Err(error) => return Err(error),
         }
-        (from, end) = (index.until, next);
-        blocks.push((index, offset));
-    }
-    if end < size {
-        if !may_be_torn {
-            tracing::warn!("the history has a gap: {} is damaged at byte {end}", path.display());
-        }
-        file.set_len(end)?;
     }
     // After `kill -9` the blocks may be only in the page cache.
-    if may_be_torn {
-        file.sync_data()?;
-    }
-    Ok(blocks)
+    if may_be_torn { file.sync_data() } else { Ok(()) }
 }
 
-fn read_index(file: &File, offset: u64) -> Option<Index> {
+/// Shortens a file, and persists it.
+fn truncate(path: &Path, size: u64) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    file.set_len(size)?;
+    file.sync_data()
+}
+
+fn read_index(file: &File, offset: u64) -> io::Result<Index> {
     let mut header = [0; HEADER_BYTES];
-    file.read_exact_at(&mut header, offset).ok()?;
-    let mut bytes = vec![0; Index::bytes_of(&header)?];
-    file.read_exact_at(&mut bytes, offset).ok()?;
-    Index::decode(&bytes)
+    file.read_exact_at(&mut header, offset)?;
+    let mut bytes = vec![0; Index::bytes_of(&header).ok_or(InvalidData)?];
+    file.read_exact_at(&mut bytes, offset)?;
+    Ok(Index::decode(&bytes).ok_or(InvalidData)?)
 }
 
 /// Reads and checks the records of a block.
@@ -156,6 +178,7 @@ pub(super) fn read_records(path: &Path, offset: u64, index: &Index) -> io::Resul
 fn read_from(file: &File, offset: u64, index: &Index) -> io::Result<Vec<u8>> {
     let mut records = vec![0; index.records_bytes];
     file.read_exact_at(&mut records, offset)?;
-    let damaged = || io::Error::other(format!("the records at byte {offset} are damaged"));
+    let damaged =
+        || io::Error::new(InvalidData, format!("the records at byte {offset} are damaged"));
     index.matches(&records).then_some(records).ok_or_else(damaged)
 }

@@ -117,8 +117,11 @@ impl Segments {
     pub(super) fn open(folder: Option<PathBuf>, limit: u64) -> Self {
         let mut files = folder.map(SegmentFiles::new);
         let mut all = VecDeque::new();
-        for (path, blocks) in files.iter_mut().flat_map(SegmentFiles::load) {
-            let mut segment = Segment { path, blocks: Vec::new(), bytes: FILE_OVERHEAD_BYTES };
+        for (path, blocks, size) in files.iter_mut().flat_map(SegmentFiles::load) {
+            // The limit also covers what could not be read.
+            let read: usize = blocks.iter().map(|(it, _)| it.bytes() + it.records_bytes).sum();
+            let bytes = FILE_OVERHEAD_BYTES + size.saturating_sub(read as u64);
+            let mut segment = Segment { path, blocks: Vec::new(), bytes };
             for (index, offset) in blocks {
                 segment.push(Block::in_file(index, offset));
             }

@@ -261,6 +261,29 @@ async fn page_ends_at_a_gap_and_the_next_one_reports_it() {
     }
 }
 
+#[tokio::test]
+async fn file_that_cannot_be_opened_is_kept_for_a_later_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = start(Some(folder.path()));
+    append(&history, 1..3000);
+    history.stop();
+    // Nobody can open a link to itself, not even root.
+    let (file, aside) = (files(folder.path()).remove(1), folder.path().join("aside"));
+    fs::rename(&file, &aside).unwrap();
+    std::os::unix::fs::symlink(&file, &file).unwrap();
+    for is_lost in [true, false] {
+        let history = start(Some(folder.path()));
+        append(&history, 2999..3000);
+        let (entries, page) = read(&history, after(0)).await;
+        assert_eq!((entries == all(1..3000), page.is_lost), (!is_lost, is_lost));
+        history.stop();
+        if is_lost {
+            assert!(file.is_symlink());
+            fs::rename(&aside, &file).unwrap();
+        }
+    }
+}
+
 #[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
