@@ -26,7 +26,7 @@ import concoord
 import concoord.aio
 from concoord.exception import AccessDeniedError, HistoryLostError, NoHistoryError, RefusedError
 from concoord.proxy import Counter, Lock, Map
-from concoord.testing import COUNTER, Cluster, Replica
+from concoord.testing import COUNTER, Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -82,8 +82,8 @@ def fill(address: str, name: str, keys: range, value: str = "") -> None:
                     values.put(key, value)
 
 
-def metric(replica: Replica, name: str) -> float:
-    with urllib.request.urlopen(f"http://{replica.address}/metrics") as reply:
+def metric(address: str, name: str) -> float:
+    with urllib.request.urlopen(f"http://{address}/metrics") as reply:
         return float(
             re.search(rf"^concoord_history_{name} (\S+)", reply.read().decode(), re.MULTILINE)[1]
         )
@@ -243,7 +243,7 @@ def test_kill_loses_and_repeats_nothing_on_either_side_of_a_checkpoint(tmp_path:
             replica.restart()
             assert shown(cluster.address, "--since", "1h") == before
         assert [it["arguments"]["args"][0] for it in before if it["name"]] == [*range(2000)]
-        assert metric(replica, "failures_total") == 0
+        assert metric(replica.address, "failures_total") == 0
         # A rebuilt replica may belong to another cluster.
         replica.kill()
         subprocess.run([*CONCOORD, "rebuild", "--data-dir", replica._data], check=True)
@@ -302,7 +302,7 @@ def test_history_stays_within_its_limit_and_says_what_is_lost(durable: bool) -> 
             assert next(concoord.history(values, limit=1)).args[0] == first + 1499
             on_disk = sum(it.stat().st_size for it in replica._data.glob("history-*/*"))
             assert (on_disk > 0) == durable
-            assert on_disk <= metric(replica, "bytes") <= limit
+            assert on_disk <= metric(replica.address, "bytes") <= limit
         history = concoord.history(values, after=oldest.position)
         with pytest.raises(HistoryLostError):
             next(history)
@@ -329,9 +329,13 @@ def test_history_gives_way_when_the_disk_fills(cluster, tmp_path: Path) -> None:
             return [it.args[0] for it in session.history(Map)][::-1]
 
         assert kept(range(1000)) == [*range(1000)]
+        since = metric(address, "complete_since_timestamp_seconds")
         (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - (40 << 20)))
+        time.sleep(max(0, since + 1 - time.time()))
         assert kept(range(1000, 2000))[0] > 1500
         assert list(disk.glob("data/history-*/*")) == []
+        assert metric(address, "failures_total") > 0
+        assert metric(address, "complete_since_timestamp_seconds") > since
         (disk / "filler").unlink()
         assert kept(range(2000, 3000))[-1000:] == [*range(2000, 3000)]
 

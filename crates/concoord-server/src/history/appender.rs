@@ -54,7 +54,8 @@ impl Appender {
     pub(super) fn open(folder: Option<PathBuf>, limit: u64, figures: Arc<Figures>) -> Self {
         let segments = Segments::open(folder, limit);
         let open = OpenBlock::new(segments.until(), wall_ms());
-        let appender = Self { segments, open, figures, is_failing: false };
+        let mut appender = Self { segments, open, figures, is_failing: false };
+        appender.give_way();
         appender.publish();
         appender
     }
@@ -73,9 +74,10 @@ impl Appender {
                     self.close_block(self.open.until);
                     let synced = self.segments.sync();
                     self.report(synced.err());
+                    self.give_way();
                     done.send(()).unwrap_or_default();
                 }
-                ToAppender::MakeRoom => self.segments.trim(0),
+                ToAppender::MakeRoom => self.give_way(),
                 ToAppender::Stop => return,
             }
             self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
@@ -113,6 +115,7 @@ impl Appender {
         if is_needless {
             return;
         }
+        self.give_way();
         let before = self.segments.bytes();
         let pushed = self.segments.push(closed.index(), closed.records());
         let has_changed = pushed.is_err() || self.is_failing || self.segments.bytes() <= before;
@@ -123,11 +126,18 @@ impl Appender {
         }
     }
 
+    fn give_way(&mut self) {
+        if let Err(error) = self.segments.give_way() {
+            self.report(Some(error));
+            self.publish();
+        }
+    }
+
     fn report(&mut self, error: Option<std::io::Error>) {
         let Some(error) = error else { return };
         self.figures.failures.fetch_add(1, Ordering::Relaxed);
         if !std::mem::replace(&mut self.is_failing, true) {
-            tracing::warn!("the history can't be written, so it will have a gap: {error}");
+            tracing::warn!("the history loses records because of the disk: {error}");
         }
     }
 

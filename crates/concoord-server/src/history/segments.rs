@@ -180,22 +180,32 @@ impl Segments {
 
     /// Persists all blocks.
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.trim(0);
         self.files.as_mut().map_or(Ok(()), SegmentFiles::sync)
     }
 
-    /// Deletes the oldest segments until so many bytes fit, and the disk has room for the log.
-    pub(super) fn trim(&mut self, needed: u64) {
+    /// Deletes the oldest segments until the disk has room for the log. Fails if it has deleted any.
+    pub(super) fn give_way(&mut self) -> io::Result<()> {
+        let mut result = Ok(());
+        while self.files.as_ref().is_some_and(SegmentFiles::is_tight) && self.delete_oldest() {
+            result = Err(io::ErrorKind::StorageFull.into());
+        }
+        result
+    }
+
+    /// Deletes the oldest segments until so many bytes fit.
+    fn trim(&mut self, needed: u64) {
         // The open block needs memory, too.
         let limit = self.limit - 2 * self.block_bytes() as u64;
-        while (self.bytes + needed > limit
-            || self.files.as_ref().is_some_and(SegmentFiles::is_tight))
-            && let Some(oldest) = self.all.pop_front()
-        {
-            self.bytes -= oldest.bytes;
-            if let Some(files) = &mut self.files {
-                files.delete(&oldest.path, self.all.is_empty());
-            }
+        while self.bytes + needed > limit && self.delete_oldest() {}
+    }
+
+    /// Returns whether there was a segment.
+    fn delete_oldest(&mut self) -> bool {
+        let Some(oldest) = self.all.pop_front() else { return false };
+        self.bytes -= oldest.bytes;
+        if let Some(files) = &mut self.files {
+            files.delete(&oldest.path, self.all.is_empty());
         }
+        true
     }
 }
