@@ -53,7 +53,8 @@ impl Appender {
     /// Reads the indexes of an earlier process.
     pub(super) fn open(folder: Option<PathBuf>, limit: u64, figures: Arc<Figures>) -> Self {
         let segments = Segments::open(folder, limit);
-        let open = OpenBlock::new(segments.until(), wall_ms());
+        let (until, last_ms) = segments.last().map(|it| (it.until, it.last_ms)).unwrap_or_default();
+        let open = begin_block(until, last_ms);
         let mut appender = Self { segments, open, figures, is_failing: false };
         appender.give_way();
         appender.publish();
@@ -111,13 +112,14 @@ impl Appender {
         if is_needless && next == self.open.until {
             return;
         }
-        let closed = std::mem::replace(&mut self.open, OpenBlock::new(next, wall_ms()));
+        let index = self.open.index();
+        let closed = std::mem::replace(&mut self.open, begin_block(next, index.last_ms));
         if is_needless {
             return;
         }
         self.give_way();
         let before = self.segments.bytes();
-        let pushed = self.segments.push(closed.index(), closed.records());
+        let pushed = self.segments.push(index, closed.records());
         let has_changed = pushed.is_err() || self.is_failing || self.segments.bytes() <= before;
         self.is_failing &= pushed.is_err();
         self.report(pushed.err());
@@ -153,4 +155,10 @@ impl Appender {
         self.figures.complete_since_ms.store(since_ms, Ordering::Relaxed);
         self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
     }
+}
+
+/// Begins a block after one that has ended at `last_ms`. Records have the time of the leader, whose
+/// clock may be ahead.
+fn begin_block(from: Position, last_ms: u64) -> OpenBlock {
+    OpenBlock::new(from, wall_ms().max(last_ms))
 }

@@ -141,10 +141,9 @@ impl Segments {
         self.bytes
     }
 
-    /// Returns the first position after all blocks.
-    pub(super) fn until(&self) -> Position {
-        let last = self.all.iter().flat_map(|segment| &segment.blocks).next_back();
-        last.map(|block| block.index.until).unwrap_or_default()
+    /// Returns the index of the newest block.
+    pub(super) fn last(&self) -> Option<&Index> {
+        self.all.iter().flat_map(|segment| &segment.blocks).next_back().map(|block| &block.index)
     }
 
     /// Returns the size of the records at which a block is full.

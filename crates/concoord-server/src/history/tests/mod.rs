@@ -284,6 +284,14 @@ async fn file_that_cannot_be_opened_is_kept_for_a_later_start() {
     }
 }
 
+#[tokio::test]
+async fn slow_clock_claims_no_time_of_deleted_records() {
+    let (history, ahead) = (start(None), crate::date::wall_ms() + 3_600_000);
+    append(&history, ahead..ahead + 2 * LIMIT / 128);
+    let (entries, page) = read(&history, after(0)).await;
+    assert!(entries[0] > ahead && page.complete_since_ms + 1 >= entries[0]);
+}
+
 #[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
