@@ -10,7 +10,7 @@ use concoord_protocol::history::{Position, Record, split};
 use concoord_protocol::history_query::Page;
 use tokio::sync::oneshot;
 
-use super::scanner::{Scan, Selection};
+use super::scanner::{Scan, Selection, drop_from};
 use super::segments::{Block, Segment, Segments, complete_part};
 use crate::date::wall_ms;
 
@@ -27,6 +27,8 @@ pub(super) enum ToAppender {
     Read(Selection, oneshot::Sender<Page>),
     /// Persist all records, and then send a message.
     Sync(Sender<()>),
+    /// Remove the records from this position on.
+    Rewind(Position),
     MakeRoom,
     Stop,
 }
@@ -72,12 +74,10 @@ impl Appender {
                     drop(scans.send(Scan { selection, segments: self.view(), reply }));
                 }
                 ToAppender::Sync(done) => {
-                    self.close_block(self.open.until);
-                    let synced = self.segments.sync();
-                    self.report(synced.err());
-                    self.give_way();
+                    self.sync();
                     done.send(()).unwrap_or_default();
                 }
+                ToAppender::Rewind(end) => self.rewind(end),
                 ToAppender::MakeRoom => self.give_way(),
                 ToAppender::Stop => return,
             }
@@ -101,6 +101,30 @@ impl Appender {
             self.open.push(&record, encoded);
         }
         self.open.until = self.open.until.max(records.until);
+    }
+
+    fn sync(&mut self) {
+        self.close_block(self.open.until);
+        let synced = self.segments.sync();
+        self.report(synced.err());
+        self.give_way();
+    }
+
+    fn rewind(&mut self, end: Position) {
+        if self.open.until <= end {
+            return;
+        }
+        self.sync();
+        self.open = begin_block(end, 0);
+        if let Some((index, Some(mut bytes))) = self.segments.remove_after(end)
+            && index.from < end
+        {
+            drop_from(end, &mut bytes);
+            self.open = OpenBlock::new(index.from, index.first_ms);
+            self.append(&Records { from: index.from, until: end, bytes });
+            self.sync();
+        }
+        self.publish();
     }
 
     /// Moves the open block to the segments. The next one begins at that position.

@@ -124,6 +124,13 @@ impl History {
         }
     }
 
+    /// The replica continues alone after that entry. Before a restart it may have recorded later
+    /// entries that its log has lost. Others will get their positions.
+    pub(crate) fn rewind(&self, applied: u64) {
+        self.flush();
+        self.send(ToAppender::Rewind(Position::after_entry(applied)));
+    }
+
     /// The disk is full: deletes old records, so that the log can continue.
     pub(crate) fn make_room(&self) {
         self.send(ToAppender::MakeRoom);

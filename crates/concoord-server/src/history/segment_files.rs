@@ -114,6 +114,15 @@ impl SegmentFiles {
         }
     }
 
+    /// Shortens a file. The next block starts a new one.
+    pub(super) fn truncate(&mut self, path: &Path, size: u64) {
+        self.open = None;
+        if let Err(error) = truncate(path, size) {
+            tracing::warn!("{} can't be shortened: {error}", path.display());
+            self.delete(path, true);
+        }
+    }
+
     /// Whether the disk is nearly full.
     pub(super) fn is_tight(&self) -> bool {
         free_bytes(&self.folder).is_ok_and(|free| free < RESERVED_BYTES)

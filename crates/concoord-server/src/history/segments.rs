@@ -177,6 +177,27 @@ impl Segments {
         Ok(())
     }
 
+    /// Removes the blocks that end after a position. Returns the first of them, with its records if
+    /// they can be read.
+    pub(super) fn remove_after(&mut self, end: Position) -> Option<(Index, Option<Vec<u8>>)> {
+        let mut first = None;
+        for segment in self.all.iter_mut().rev() {
+            let kept = segment.blocks.partition_point(|block| block.index.until <= end);
+            let Some(block) = segment.blocks.get(kept) else { continue };
+            first = Some((block.index.clone(), segment.read(block).map(Cow::into_owned)));
+            if let (Some(files), Place::File(offset)) = (&mut self.files, &block.place) {
+                files.truncate(&segment.path, offset - block.index.bytes() as u64);
+            }
+            let segment = Arc::make_mut(segment);
+            for block in segment.blocks.drain(kept..) {
+                let bytes = bytes_of(&block.index, self.files.is_some());
+                segment.bytes -= bytes;
+                self.bytes -= bytes;
+            }
+        }
+        first
+    }
+
     /// Persists all blocks.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.files.as_mut().map_or(Ok(()), SegmentFiles::sync)

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord::Bootstrap;
-use concoord_core::format::durable::{Recovered, Snapshot};
+use concoord_core::format::durable::{RecordKind, Recovered, Snapshot};
 use concoord_core::journal::CrashRecord;
 use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
@@ -474,7 +474,14 @@ impl Driver {
                 tracing::info!("NEW CLUSTER {cluster} in {}", disk.location());
             }
             Action::WatchProcess(id, process) => self.processes.watch(id, process),
-            Action::Persist(persist) => disk.storage().persist(persist),
+            Action::Persist(persist) => {
+                // Such a record is written alone.
+                if let Some(last) = persist.records.last().filter(|it| it.kind == RecordKind::Alone)
+                {
+                    self.with_history(|history| history.rewind(last.index));
+                }
+                disk.storage().persist(persist);
+            }
             Action::Save(snapshot) => disk.storage().save(snapshot),
             Action::Store(action) => {
                 self.with_history(History::flush);

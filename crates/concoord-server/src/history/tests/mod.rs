@@ -292,6 +292,28 @@ async fn slow_clock_claims_no_time_of_deleted_records() {
     assert!(entries[0] > ahead && page.complete_since_ms + 1 >= entries[0]);
 }
 
+#[tokio::test]
+async fn replica_that_continues_alone_replaces_the_records_of_lost_entries() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = start(Some(folder.path()));
+    append(&history, 1..3000);
+    history.stop();
+    for must_rewind in [true, false] {
+        let history = start(Some(folder.path()));
+        append(&history, 900..1001);
+        if must_rewind {
+            history.rewind(1000);
+        }
+        // These entries have no records now.
+        history.append(&Batch { from: position(1001), until: position(2000), ..Batch::default() });
+        append(&history, 2000..2100);
+        let (entries, page) = read(&history, after(0)).await;
+        assert_eq!(entries, [all(1..1001), all(2000..2100)].concat());
+        assert_eq!((page.is_lost, page.complete_from), (false, position(1)));
+        history.stop();
+    }
+}
+
 #[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
