@@ -50,6 +50,9 @@ pub(super) fn recover(
     check_continuity(folder, &snapshot, &log.records)?;
     // Everything is readable and complete. Only now may files be deleted.
     let spare = clean_up(folder, &log, snapshot.index).map_err(|error| folder.failed(error))?;
+    // A slow thread of a discarded replica may have created its folder again.
+    let (histories, own) = (folder.content()?.histories, folder.history(identity));
+    histories.iter().filter(|it| **it != own).for_each(|it| delete_history(it));
     Ok(FolderState {
         writer: WalWriter::new(identity.wal, &log),
         spare,

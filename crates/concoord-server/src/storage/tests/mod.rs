@@ -432,6 +432,29 @@ fn snapshot_of_the_leader_replaces_the_log_before_it() {
 }
 
 #[test]
+fn history_of_a_discarded_replica_is_deleted() {
+    let folder = used();
+    let create = |history: &Path| {
+        fs::create_dir(history).unwrap();
+        fs::write(history.join("1"), "records").unwrap();
+    };
+    let (mut storage, _) = open(folder.path());
+    let old = storage.history();
+    create(&old);
+    storage.discard(&[]).unwrap();
+    assert!(!old.exists());
+
+    // The thread of the old history was slow.
+    let new = storage.history();
+    create(&old);
+    create(&new);
+    persist(&mut storage, first());
+    drop(storage);
+    let _storage = open(folder.path());
+    assert_eq!((old.exists(), new.exists()), (false, true));
+}
+
+#[test]
 fn discarded_folder_belongs_to_a_new_replica() {
     let folder = used();
     let (mut storage, _) = open(folder.path());
