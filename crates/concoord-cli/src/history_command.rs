@@ -173,8 +173,8 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     }
     let zoned = if let Ok(time) = text.parse::<DateTime>() {
         time.to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else if text.contains(':') {
-        let time = format!("{text:0>5}").parse::<Time>().ok()?;
+    } else if let Some((hour, rest)) = text.split_once(':') {
+        let time = format!("{hour:0>2}:{rest}").parse::<Time>().ok()?;
         let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
         day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
     } else {
@@ -195,6 +195,7 @@ mod tests {
             ("2d", "2027-01-29T07:30:00Z"),
             ("03:00", "2027-01-31T01:00:00Z"),
             ("3:00", "2027-01-31T01:00:00Z"),
+            ("3:00:05", "2027-01-31T01:00:05Z"),
             ("23:00:05", "2027-01-30T21:00:05Z"),
             ("2027-01-02", "2027-01-01T22:00:00Z"),
             ("2027-01-02 03:00", "2027-01-02T01:00:00Z"),

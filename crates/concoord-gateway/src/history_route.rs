@@ -7,7 +7,8 @@ use concoord::history::{Position, Query, is_no_history};
 use concoord_json::{record_to_json, time_to_json};
 use concoord_protocol::history_query::PAGE_RECORDS_MAX;
 use hyper::http::request::Parts;
-use jiff::{SignedDuration, Timestamp};
+use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp};
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Problem, ProblemKind};
@@ -82,8 +83,8 @@ fn query(head: &Parts) -> Result<Query, Problem> {
 /// Parses a time with an offset, or how long ago it was.
 fn time_ms(text: &str) -> Result<u64, Problem> {
     let ago = || {
-        let duration = text.parse::<SignedDuration>().ok().filter(|it| !it.is_negative())?;
-        Timestamp::now().saturating_sub(duration).ok()
+        let age = text.parse::<Span>().ok().filter(|it| !it.is_negative())?;
+        Some(Timestamp::now().to_zoned_datetime(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
     };
     let time = text.parse::<Timestamp>().ok().or_else(ago).ok_or_else(|| {
         ProblemKind::BadRequest.with("write a time as 2027-01-31T03:00:00Z, or an age as 1h30m")

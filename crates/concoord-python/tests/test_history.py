@@ -213,7 +213,7 @@ def check_gateway(api: Api) -> None:
     def keys(page: dict) -> list[int]:
         return [it["arguments"]["args"][0] for it in page["records"]]
 
-    first = api.ask("GET", "history?class=Map&name=http&since=1h")
+    first = api.ask("GET", "history?class=Map&name=http&since=2d")
     second = api.ask("GET", f"history?class=Map&before={first['next']}")
     assert (keys(first) + keys(second), second["next"]) == ([*range(150)][::-1], None)
     assert keys(api.ask("GET", f"history?position={first['records'][3]['position']}")) == [146]

@@ -59,7 +59,7 @@ impl HistoryReaders {
             return Ok(self.lacks_history("it was started with --history 0"));
         };
         if self.replica.predates_history() {
-            return Ok(self.lacks_history("it begins when all replicas run release 2.1"));
+            return Ok(self.lacks_history("nothing is recorded until all replicas run release 2.1"));
         }
         let applied = self.replica.applied();
         let name = client.identity().client_name().map(str::to_owned);
