@@ -23,6 +23,7 @@ mod hosted_steps;
 mod idempotency;
 mod inspection;
 mod objects;
+mod own_acts;
 mod pending_upgrade;
 mod queries;
 mod quota_rules;
@@ -378,7 +379,7 @@ impl Machine {
 
     /// Whether the cluster version is too old for a history.
     pub(crate) fn predates_history(&self) -> bool {
-        version1::has_no_history(&self.state)
+        !self.state.has_history()
     }
 
     /// Returns the new records of the history. `applied` is the last applied entry.

@@ -15,7 +15,7 @@ use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::FoundClass;
 use super::directory::{Directory, ObjectId};
 use super::inspection;
-use super::recorder::WaitEnd;
+use super::own_acts::WaitEnd;
 use super::records::{Loading, Saving};
 use super::state::State;
 use super::stored_objects::{self, Instances};

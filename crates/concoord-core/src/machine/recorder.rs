@@ -9,7 +9,6 @@
 //! there are. What the recorder remembers besides may fill a field, but never adds or drops a record:
 //! a replica that has just loaded a checkpoint does not know it.
 
-mod own_acts;
 mod record_order;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,10 +18,8 @@ use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Kind, Note, Status, encode, split};
 use concoord_protocol::message::{EncodedOrigin, HostedStep, StepProgress};
 
-pub(super) use self::own_acts::WaitEnd;
 use self::record_order::{Entry, Numbered, RecordOrder};
 use super::state::State;
-use super::version1;
 
 /// So many ended sessions are remembered. The worker may report their ends much later.
 const ENDED_SESSIONS_MAX: usize = 10_000;
@@ -51,12 +48,12 @@ impl Recorder {
 
     /// Whether acts are recorded in that state.
     pub(super) fn is_on(&self, state: &State) -> bool {
-        self.is_wanted && !version1::has_no_history(state)
+        self.is_wanted && state.has_history()
     }
 
     /// Begins an entry.
     pub(super) fn begin(&mut self, state: &State, index: u64) {
-        if self.is_wanted && version1::has_no_history(state) {
+        if self.is_wanted && !state.has_history() {
             self.order.continue_after(index);
         } else if self.order.is_full() {
             self.leave_gap(index - 1);
@@ -81,6 +78,42 @@ impl Recorder {
     pub(super) fn take(&mut self, state: &State, applied: u64) -> impl Iterator<Item = Batch> {
         let last = if self.is_on(state) { self.order.take_batch(applied) } else { None };
         self.batches.drain(..).chain(last)
+    }
+
+    /// Adds an act of the machine itself, in the entry at an index and at a depth.
+    pub(super) fn add(
+        &mut self,
+        state: &State,
+        (index, depth): (u64, u8),
+        call: Option<CallId>,
+        act: Act<'_>,
+        outcome: Status<'_>,
+    ) {
+        let origin = call.map(|call| self.ended.find(state, call.session).0);
+        let caller = call.zip(origin.as_ref()).map(|(call, it)| Caller::new(call, it.as_bytes()));
+        if let Some(act) = with_outcome(Act { caller, ..act }, outcome) {
+            self.order.add(Entry { index, time_ms: state.time_ms }, depth, &act);
+        }
+    }
+
+    /// Remembers the method of a parked call.
+    pub(super) fn park(&mut self, call: CallId, method: &str) {
+        self.parked.insert(call, method.into());
+    }
+
+    /// Returns that method, and forgets it.
+    pub(super) fn unpark(&mut self, call: CallId) -> Option<Box<str>> {
+        self.parked.remove(&call)
+    }
+
+    /// Remembers a session that is about to end.
+    pub(super) fn end_session(&mut self, state: &State, id: SessionId, ending: Status<'static>) {
+        self.ended.add(id, state.sessions.encoded_origin(id), ending);
+    }
+
+    /// Returns how a session has ended.
+    pub(super) fn ending_of(&self, state: &State, session: SessionId) -> Status<'static> {
+        self.ended.find(state, session).1
     }
 
     /// Keeps the place of a step that the worker gets with the entry at `index`.

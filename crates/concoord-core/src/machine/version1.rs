@@ -33,6 +33,11 @@ impl State {
     pub(super) fn has_events(&self) -> bool {
         self.has_store()
     }
+
+    /// Whether acts are recorded. Workers of version 1 take no notes, so they can't keep secrets out.
+    pub(super) fn has_history(&self) -> bool {
+        self.has_store()
+    }
 }
 
 /// Fits the state of a new cluster to its version. It began as one that fits both.
@@ -128,11 +133,6 @@ pub(super) fn describes_no_waits(state: &State) -> bool {
 
 /// Whether an object can be watched although it sends no changes.
 pub(super) fn watches_anything(state: &State) -> bool {
-    !state.has_store()
-}
-
-/// Whether nothing is recorded: these workers take no notes, so they can't keep secrets out.
-pub(super) fn has_no_history(state: &State) -> bool {
     !state.has_store()
 }
 

@@ -4,41 +4,34 @@
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::Migration;
-use concoord_protocol::history::{Act, Caller, Kept, Kind, Status};
+use concoord_protocol::history::{Act, Kept, Kind, Status};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 
-use super::record_order::Entry;
-use super::with_outcome;
-use crate::machine::applying::{Applying, Ending};
-use crate::machine::catalog::FoundClass;
-use crate::machine::directory::ObjectId;
+use super::applying::{Applying, Ending};
+use super::catalog::FoundClass;
+use super::directory::ObjectId;
 use crate::object::ObjectEffect;
 
 /// Calls.
 impl Applying<'_> {
-    pub(in crate::machine) fn is_recording(&self) -> bool {
+    pub(super) fn is_recording(&self) -> bool {
         self.recorder.is_on(self.state)
     }
 
     /// Records a call of an object of this process. Without an outcome, the call is parked.
-    pub(in crate::machine) fn record_call(
-        &mut self,
-        class: &str,
-        call: &Call,
-        outcome: Option<&Outcome>,
-    ) {
+    pub(super) fn record_call(&mut self, class: &str, call: &Call, outcome: Option<&Outcome>) {
         if !self.is_recording() {
             return;
         }
         if outcome.is_none() {
-            self.recorder.parked.insert(call.id(), call.method.as_str().into());
+            self.recorder.park(call.id(), &call.method);
         }
         self.add_call(0, Act::call(class, &call.object.name, &call.method), call, outcome);
     }
 
     /// Records a call that has not run, unless it is a repeated one or would have changed nothing.
-    pub(in crate::machine) fn record_refusal(
+    pub(super) fn record_refusal(
         &mut self,
         class: Option<FoundClass<'_>>,
         call: &Call,
@@ -61,7 +54,7 @@ impl Applying<'_> {
 
     /// Records a transaction that the worker does not get, with the calls that have run: the class
     /// of each, and its outcome unless it would wait.
-    pub(in crate::machine) fn record_transaction(
+    pub(super) fn record_transaction(
         &mut self,
         id: CallId,
         outcome: &Outcome,
@@ -91,18 +84,13 @@ impl Applying<'_> {
     }
 
     fn add(&mut self, depth: u8, call: Option<CallId>, act: Act<'_>, outcome: Status<'_>) {
-        let origin = call.map(|call| self.recorder.ended.find(self.state, call.session).0);
-        let caller = call.zip(origin.as_ref()).map(|(call, it)| Caller::new(call, it.as_bytes()));
-        if let Some(act) = with_outcome(Act { caller, ..act }, outcome) {
-            let entry = Entry { index: self.index, time_ms: self.state.time_ms };
-            self.recorder.order.add(entry, depth, &act);
-        }
+        self.recorder.add(self.state, (self.index, depth), call, act, outcome);
     }
 }
 
 /// How a parked call ends.
 #[derive(Clone, Copy)]
-pub(in crate::machine) enum WaitEnd<'a> {
+pub(super) enum WaitEnd<'a> {
     /// The last act has ended it.
     Answered(&'a Outcome),
     TimedOut(&'a Outcome),
@@ -113,18 +101,18 @@ pub(in crate::machine) enum WaitEnd<'a> {
 /// What no call causes.
 impl Applying<'_> {
     /// Returns the name of an object for a record; `None` if none is needed.
-    pub(in crate::machine) fn recorded_name(&self, object: ObjectId) -> Option<ObjectName> {
+    pub(super) fn recorded_name(&self, object: ObjectId) -> Option<ObjectName> {
         self.is_recording().then(|| self.state.directory.name(object).cloned()).flatten()
     }
 
-    pub(in crate::machine) fn record_wait_end(
+    pub(super) fn record_wait_end(
         &mut self,
         object: Option<&ObjectName>,
         call: CallId,
         end: WaitEnd<'_>,
     ) {
         let Some(object) = object.filter(|_| self.is_recording()) else { return };
-        let (method, space) = (self.recorder.parked.remove(&call), &mut Vec::new());
+        let (method, space) = (self.recorder.unpark(call), &mut Vec::new());
         let (depth, kind, outcome) = match end {
             WaitEnd::Answered(outcome) => (1, Kind::WaitEnd, Status::of(outcome, space)),
             WaitEnd::TimedOut(outcome) => (0, Kind::Timeout, Status::of(outcome, space)),
@@ -139,7 +127,7 @@ impl Applying<'_> {
 
     /// Records a timer that has had these effects. With `shows_change`, a change such as
     /// `("remove", key)` becomes its method and its arguments.
-    pub(in crate::machine) fn record_timer(
+    pub(super) fn record_timer(
         &mut self,
         object: Option<&ObjectName>,
         effects: &[ObjectEffect],
@@ -161,26 +149,26 @@ impl Applying<'_> {
     }
 
     /// Remembers a session that is about to end.
-    pub(in crate::machine) fn record_ending(&mut self, session: SessionId, ending: Ending) {
+    pub(super) fn record_ending(&mut self, session: SessionId, ending: Ending) {
         if self.is_recording() && self.state.sessions.contains(session) {
             let ending = if ending == Ending::Closed { Status::Closed } else { Status::Expired };
-            self.recorder.ended.add(session, self.state.sessions.encoded_origin(session), ending);
+            self.recorder.end_session(self.state, session, ending);
         }
     }
 
     /// Records that an object releases what an ended session has held.
-    pub(in crate::machine) fn record_release(&mut self, object: ObjectId, session: SessionId) {
+    pub(super) fn record_release(&mut self, object: ObjectId, session: SessionId) {
         let Some(object) = self.recorded_name(object) else { return };
         let (call, ending) = (CallId { session, sequence: 0 }, self.ending_of(session));
         self.add(0, Some(call), act_at(Kind::SessionEnd, &object), ending);
     }
 
     fn ending_of(&self, session: SessionId) -> Status<'static> {
-        self.recorder.ended.find(self.state, session).1
+        self.recorder.ending_of(self.state, session)
     }
 
     /// Records the commit of the upgrade that an operator's call has begun.
-    pub(in crate::machine) fn record_upgrade(&mut self, call: CallId, migration: &Migration) {
+    pub(super) fn record_upgrade(&mut self, call: CallId, migration: &Migration) {
         if !self.is_recording() {
             return;
         }
