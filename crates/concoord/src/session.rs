@@ -24,11 +24,11 @@
 //! | --- | --- | --- |
 //! | no byte arrives while an answer is due | [`PROBE_DELAY`](link::PROBE_DELAY) | sends a keep-alive |
 //! | the keep-alive is not answered | [`PROBE_TIMEOUT`](link::PROBE_TIMEOUT) | leaves the replica |
-//! | a poll for events is not answered at the end of its wait | [`POLL_TIMEOUT`](link::POLL_TIMEOUT) | leaves the replica |
 //! | the replica reports only that calls wait | [`STUCK_TIMEOUT`](link::STUCK_TIMEOUT) | leaves the replica |
 //! | the replica answers, but opens no session | [`OPEN_TIMEOUT`](link::OPEN_TIMEOUT) | leaves the replica |
 //!
-//! A call may take minutes, so a slow call is no sign of a failure.
+//! A call may take minutes, so a slow call is no sign of a failure. Nor is a poll for events, whose
+//! answer is due at the end of its wait.
 //!
 //! # Expiry of the session
 //!

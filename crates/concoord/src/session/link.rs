@@ -47,10 +47,6 @@ pub(super) const STUCK_TIMEOUT: Duration = Duration::from_millis(400);
 /// It doubles like [`PROBE_TIMEOUT`].
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a poll for events may stay unanswered after its wait before the session leaves the
-/// replica. It doubles like [`PROBE_TIMEOUT`].
-pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// How often these timeouts double at most.
 const DOUBLINGS_MAX: u32 = 2;
 
@@ -476,7 +472,6 @@ impl Session {
             (connection.probed_at, PROBE_TIMEOUT, "it accepts requests but does not answer"),
             (stuck_since, STUCK_TIMEOUT, waiting_reason),
             (connection.opening_since, OPEN_TIMEOUT, "it answers, but opens no session"),
-            (self.polls.answer_due_at(), POLL_TIMEOUT, "it does not answer a reader of events"),
         ]
         .into_iter()
         .filter_map(|(since, timeout, why)| Some((since? + timeout * backoff, why)))
@@ -503,8 +498,11 @@ impl Session {
 
     /// When to ask next whether the replica is alive, or to send a keep-alive for an idle session.
     fn next_probe_at(&self, connection: &Connection) -> Option<Duration> {
+        // The session leaves a stuck replica anyway, and a probe would restart that timeout.
+        let poll_due_at = self.polls.answer_due_at().filter(|_| connection.stuck_since.is_none());
         let unanswered = connection
             .answer_due_since
+            .or(poll_due_at)
             .filter(|_| connection.probed_at.is_none())
             .map(|at| at + connection.probe_delay);
         let idle = self.id.map(|_| connection.last_sent_at + KEEP_ALIVE.min(self.timeout / 3));
@@ -513,6 +511,7 @@ impl Session {
 
     fn probe(&mut self, now: Duration) {
         let Link::Up(connection) = &mut self.link else { return };
+        self.polls.progressed(now);
         connection.probed_at.get_or_insert(now);
         connection.expect_answer(now);
         connection.probe_delay = (connection.probe_delay * 2).min(PROBE_DELAY_MAX);

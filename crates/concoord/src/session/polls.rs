@@ -4,7 +4,8 @@
 //! number, and is simply sent again on each new connection.
 //!
 //! A replica answers a poll without events only after the leader has confirmed that the replica is
-//! up to date. So one that is paused or cut off leaves the poll unanswered, and the client moves on.
+//! up to date. It may also wait for a busy worker. So an overdue poll is treated like a slow call: the
+//! session asks whether the replica is alive, and leaves it only if it is silent or cut off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub(super) struct Polls {
     /// Each poll, and the end of its wait.
     open: BTreeMap<Ticket, (EventPoll, Duration)>,
     ends: BTreeSet<(Duration, Ticket)>,
-    /// When the replica last worked for this client. Polls may wait behind other answers.
+    /// When the replica last worked for this client, or was probed. Polls may wait behind other answers.
     progressed_at: Duration,
     /// The protocol version of the connection.
     version: Version,
@@ -102,6 +103,9 @@ impl Session {
     }
 
     pub(super) fn poll_answered(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
+        if let Link::Up(connection) = &mut self.link {
+            connection.reset_probe_delay();
+        }
         self.polls.progressed(now);
         self.route.call_answered();
         // With a session, its keep-alives show whether the cluster answers.

@@ -4,7 +4,6 @@ use concoord_protocol::events::EventPage;
 use concoord_protocol::message::{EventPoll, POLL_WAIT_MAX, answered_poll};
 use concoord_protocol::value::{Arguments, Value};
 
-use super::super::link::POLL_TIMEOUT;
 use super::*;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -63,11 +62,35 @@ fn poll_is_sent_again_with_the_rest_of_its_wait() {
 #[test]
 fn reader_leaves_a_replica_that_is_silent_after_the_wait() {
     let (mut harness, ticket) = Harness::polling();
-    harness.advance((POLL_WAIT_MAX + POLL_TIMEOUT).saturating_sub(MILLISECOND));
+    harness.advance((POLL_WAIT_MAX + PROBE_DELAY + PROBE_TIMEOUT).saturating_sub(MILLISECOND));
     assert!(harness.session.is_connected());
     harness.advance(MILLISECOND);
     harness.serve(2, &[1, 2]);
     assert_eq!(harness.received(), [request(ticket, Duration::ZERO)]);
+}
+
+#[test]
+fn reader_stays_with_a_busy_replica_that_answers_its_probes() {
+    let mut harness = Harness::open(&[1, 2]);
+    let (ticket, end) = (harness.poll(), harness.now + POLL_WAIT_MAX + Duration::from_secs(30));
+    while harness.now < end {
+        harness.advance(100 * MILLISECOND);
+        assert!(harness.session.is_connected());
+        if harness.received().contains(&Request::KeepAlive(SESSION)) {
+            harness.send(&Answer::Alive(SESSION));
+        }
+    }
+    harness.send(&page(ticket));
+    assert!(matches!(harness.results()[..], [(done, Ok(Reply::Outcome(..)))] if done == ticket));
+}
+
+#[test]
+fn overdue_poll_does_not_delay_leaving_a_replica_that_is_cut_off() {
+    let (mut harness, _) = Harness::polling();
+    harness.advance(POLL_WAIT_MAX);
+    harness.send(&Answer::Waiting("no quorum".into()));
+    harness.advance(STUCK_TIMEOUT);
+    assert_eq!(harness.dial(), 2);
 }
 
 #[test]
