@@ -49,7 +49,7 @@ const BUILT_IN: [Kind; 3] = [Kind::Event, Kind::Dropped, Kind::Numbering];
 /// What decides about the positions and the number of the events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rules {
-    /// The bytes that a log may keep.
+    /// The bytes that a log may keep, and those that the publishers may take.
     limit: u64,
     /// Further positions are greater than this.
     start: u64,
@@ -78,6 +78,10 @@ impl Events {
     /// Sets the limit. The hosted log follows it from the next step of the worker on.
     pub(super) fn set_limit(&mut self, bytes: u64) {
         self.rules.limit = bytes;
+        if self.publishers.trim(bytes) {
+            // This wakes their readers.
+            self.built_in.next_position();
+        }
         self.follow_rules();
     }
 
@@ -119,7 +123,7 @@ impl Events {
     pub(super) fn start_publishing(&mut self, object: ObjectName, client: u64) {
         if self.publishers.since(&object).is_none() {
             // A position of its own tells the readers from now on from those of an earlier time.
-            self.publishers.add(object, client, self.built_in.next_position());
+            self.publishers.add(object, client, self.built_in.next_position(), self.rules.limit);
         }
     }
 

@@ -3,8 +3,8 @@
 //! They are known by name, so an object stays one while it is deleted in its initial state.
 //!
 //! The log does not show who still reads. So each publisher counts for the client that has turned it
-//! on. Beyond a limit of bytes, the client with the most bytes loses its oldest one. A client that
-//! reads very many objects thus can't end the readers of one that reads few.
+//! on. Beyond the limit of the events, the client with the most bytes loses its oldest one. That ends
+//! all readers of the object, also those of other clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +17,8 @@ use crate::error::RestoreError;
 use crate::machine::records::{Kind, Loading, Saving};
 use crate::machine::tracked::Tracked;
 
-/// Maximum bytes of all publishers. That is about 100,000 with short names.
-const BYTES_MAX: usize = 32 << 20;
-
-/// Approximate memory of a publisher, besides its name.
-const PUBLISHER_BYTES: usize = 256;
+/// What the memory quota counts for a publisher without a data folder, besides its name.
+const PUBLISHER_BYTES: usize = 800;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Publishers {
@@ -64,13 +61,20 @@ impl Publishers {
     }
 
     /// Adds a publisher, and makes room for it.
-    pub(super) fn add(&mut self, object: ObjectName, client: u64, since: u64) {
-        while self.bytes + size(&object) > BYTES_MAX
+    pub(super) fn add(&mut self, object: ObjectName, client: u64, since: u64, limit: u64) {
+        self.trim(limit.saturating_sub(size(&object) as u64));
+        self.insert(object, client, since);
+    }
+
+    /// Removes publishers until they take at most so many bytes. Returns whether it has removed any.
+    pub(super) fn trim(&mut self, limit: u64) -> bool {
+        let before = self.bytes;
+        while self.bytes as u64 > limit
             && let Some(&(_, Reverse(oldest))) = self.ranks.last()
         {
             self.take(oldest);
         }
-        self.insert(object, client, since);
+        self.bytes < before
     }
 
     /// Returns whether the object has published.
@@ -151,17 +155,18 @@ mod tests {
     /// How many such objects fit.
     const ROOM: u64 = 512;
 
+    const LIMIT: u64 = ROOM * (PUBLISHER_BYTES as u64 + 5);
+
     fn object(number: u64) -> ObjectName {
-        let padding = BYTES_MAX / ROOM as usize - PUBLISHER_BYTES - 4;
-        ObjectName { class: "c".repeat(padding), name: format!("{number:04}") }
+        ObjectName { class: "c".into(), name: format!("{number:04}") }
     }
 
     /// Returns the objects that publish, after each was turned on by the client with that number.
     fn kept(client_of: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut publishers = Publishers::default();
         for number in 0..2 * ROOM {
-            publishers.add(object(number), client_of(number), number);
-            assert!(publishers.bytes <= BYTES_MAX);
+            publishers.add(object(number), client_of(number), number, LIMIT);
+            assert!(publishers.bytes as u64 <= LIMIT);
         }
         let kept: Vec<_> = (0..2 * ROOM).filter_map(|it| publishers.since(&object(it))).collect();
         assert!(kept.iter().all(|number| publishers.remove(&object(*number))));

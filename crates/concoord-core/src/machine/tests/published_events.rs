@@ -214,6 +214,19 @@ fn busy_object_loses_its_slow_reader_but_not_that_of_a_quiet_one() {
 }
 
 #[test]
+fn lower_limit_ends_the_oldest_publishers_and_wakes_their_readers() {
+    let mut harness = Harness::new();
+    harness.apply(Command::FirstQuotas(PerQuota { stored: 1 << 30, memory: 1 << 30 }));
+    let maps: Vec<_> = (0..100).map(|number| map(&number.to_string())).collect();
+    let starts: Vec<_> = maps.iter().map(|map| harness.follow(map)).collect();
+    let marks = harness.machine.event_marks();
+    harness.apply(set_limit(harness.index, KEPT_BYTES_MIN));
+    assert!(harness.machine.events_after(marks).is_none());
+    assert_eq!(read(&harness.machine, (&maps[0], ALL), starts[0]), Err(NoEvents::NotPublishing));
+    assert_eq!(read(&harness.machine, (&maps[99], ALL), starts[99]), Ok(vec![]));
+}
+
+#[test]
 fn position_from_the_lost_future_of_a_backup_is_never_valid() {
     let (mut harness, map) = (Harness::new(), map("m"));
     let start = harness.follow(&map);
