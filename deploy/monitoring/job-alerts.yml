@@ -7,6 +7,11 @@ groups:
         for: 5m
         annotations:
           summary: "No gateway reports the metrics of jobs: check the gateway, and the token of Prometheus"
+      - alert: ConcoordQueueFails
+        expr: max by (queue) (concoord_job_queue_up) == 0
+        for: 5m
+        annotations:
+          summary: "The jobs of the queue {{ $labels.queue }} can't be counted: see the error of its method `counts`"
       - alert: ConcoordDeadJobs
         expr: max by (queue) (concoord_jobs{state="dead"}) > 0
         annotations:

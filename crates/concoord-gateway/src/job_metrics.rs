@@ -6,7 +6,7 @@
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
-use concoord::{Arguments, CallOptions};
+use concoord::{Arguments, CallOptions, Error, Value};
 use concoord_json::to_json;
 use concoord_protocol::search::Search;
 use serde_json::Value as Json;
@@ -19,7 +19,7 @@ const CLASS: &str = "concoord.object.jobs.Jobs";
 /// Maximum number of queues in a scrape, each of which takes a read.
 const QUEUES_MAX: usize = 1000;
 
-/// The name of a queue, and the result of its method `counts`.
+/// The name of a queue, and the result of its method `counts`; null if that has failed.
 type Queue = (String, Json);
 
 /// Returns the metrics of the queues that the token may read.
@@ -29,14 +29,28 @@ pub(crate) async fn read(token_client: &TokenClient, timeout: Duration) -> Resul
     let mut found = client.search(search, timeout);
     while let Some(object) = found.next().await.transpose()? {
         let options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
-        let counts = client.call_as(&options, "counts", &Arguments::default(), timeout).await?;
-        queues.push((object.name, to_json(&counts)));
+        let counts = client.call_as(&options, "counts", &Arguments::default(), timeout).await;
+        queues.push((object.name, or_null(counts)?));
     }
     Ok(text(&queues, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()))
 }
 
+/// A failure of one queue must not hide the others. One of the cluster fails the scrape.
+fn or_null(counts: Result<Value, Error>) -> Result<Json, Error> {
+    match counts {
+        Err(Error::Raised(_) | Error::Refusal(_) | Error::Decode(_)) => Ok(Json::Null),
+        counts => Ok(to_json(&counts?)),
+    }
+}
+
 fn text(queues: &[Queue], now: f64) -> String {
     let mut to = String::new();
+
+    let help = "Whether the metrics of a queue could be read.";
+    let name = header(&mut to, "gauge", "concoord_job_queue_up", help);
+    for (queue, counts) in queues {
+        sample(&mut to, name, &[("queue", queue)], u8::from(!counts.is_null()));
+    }
 
     let name = header(&mut to, "gauge", "concoord_jobs", "Jobs of a queue in a state.");
     for (queue, counts) in queues {
@@ -64,7 +78,7 @@ fn text(queues: &[Queue], now: f64) -> String {
 
     let help = "The longest time for which the next job of a task has been ready.";
     let name = header(&mut to, "gauge", "concoord_job_ready_seconds", help);
-    for (queue, counts) in queues {
+    for (queue, counts) in queues.iter().filter(|(_, counts)| !counts.is_null()) {
         // The clocks of the leader and of this host may differ.
         let seconds = counts["ready_since"].as_f64().map_or(0.0, |since| (now - since).max(0.0));
         sample(&mut to, name, &[("queue", queue)], format!("{seconds:.3}"));
@@ -88,4 +102,29 @@ fn sample(to: &mut String, name: &str, labels: &[(&str, &str)], value: impl Disp
         format!("{label}=\"{text}\"")
     });
     *to += &format!("{name}{{{}}} {value}\n", quoted.collect::<Vec<_>>().join(","));
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::value::Exception;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn queue_that_fails_is_down_and_the_others_are_reported() {
+        let raised = Error::Raised(Exception::builtin("KeyError", "ready"));
+        let good = json!({ "states": { "dead": 2 } });
+        let queues = [("bad".into(), or_null(Err(raised)).unwrap()), ("good".into(), good)];
+        let text = text(&queues, 0.0);
+        let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let expected = [
+            r#"concoord_job_queue_up{queue="bad"} 0"#,
+            r#"concoord_job_queue_up{queue="good"} 1"#,
+            r#"concoord_jobs{queue="good",state="dead"} 2"#,
+            r#"concoord_job_ready_seconds{queue="good"} 0.000"#,
+        ];
+        assert_eq!(samples, expected);
+        assert_eq!(or_null(Err(Error::Closed)), Err(Error::Closed));
+    }
 }

@@ -202,6 +202,7 @@ def test_gateway_has_the_metrics_of_the_queues_that_a_token_may_read(cluster):
             gateway.kill()
     subprocess.run(["promtool", "check", "metrics"], input=metrics, text=True, check=True)
     assert {
+        'concoord_job_queue_up{queue="measured"} 1',
         'concoord_jobs{queue="measured",state="dead"} 1',
         'concoord_jobs{queue="measured",state="running"} 0',
         r'concoord_task_jobs{queue="measured",task="mail \"all\" \\",state="ready"} 1',
