@@ -3,6 +3,9 @@
 import concoord
 from concoord.threadingobject.dlock import DLock
 
+LONG_NAME = "Long" * 100
+globals()[LONG_NAME] = type(LONG_NAME, (), {})
+
 
 class Door:
     def __init__(self):
@@ -14,6 +17,10 @@ class Door:
     def take(self, value):
         pass
 
+    @concoord.unrecorded
+    def take_secret(self, value):
+        pass
+
     @concoord.atomic
     def pass_to(self, name, value):
         concoord.get(Door, name).take(value)
@@ -23,6 +30,12 @@ class Door:
         texts = ["\N{LOCK}" * 600] * 600
         for _ in range(count):
             concoord.get(Door, "other").take(texts)
+
+    @concoord.atomic
+    def pass_objects(self, count):
+        objects = [globals()[LONG_NAME]()] * 600
+        for _ in range(count):
+            concoord.get(Door, "other").take(objects)
 
 
 class Mourner:

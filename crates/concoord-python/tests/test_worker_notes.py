@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import frames
 import pytest
 from frames import WorkerProcess
 from test_stored_objects import WAKE, call, lost
@@ -50,15 +51,33 @@ def test_end_of_a_session_is_noted_if_an_inner_call_overtakes_the_sweep(worker) 
     assert re.findall(r"<\d+>", notes.decode("latin-1")) == [*names, names[-1], names[-1]]
 
 
+def test_refusal_of_an_unrecorded_call_is_hidden_in_its_transaction(worker, monkeypatch) -> None:
+    step = frames._step
+
+    def transaction(method, info, given) -> bytes:
+        """Encode a `HostedStep::Transaction` with this one call."""
+        return b"\x0c" + step("whole", info, given)[1:] + b"\x01" + step(method, info, given)
+
+    monkeypatch.setattr(frames, "_step", transaction)
+    # The refusal quotes this text, which has the tag of a time.
+    monkeypatch.setattr(frames, "arguments", lambda *_: b"\x82\x81\xc0\x66s3cret\xa0")
+    for method, is_hidden in (("take", False), ("take_secret", True)):
+        notes = notes_of(worker, call("first", method, of=DOOR))
+        assert (b"s3cret" not in notes) is is_hidden
+        # The first note is `Note::Own`, after its length. It ends with `hides_outcome`.
+        assert notes[2:5] == bytes([1, False, is_hidden])
+
+
 def peak_kib(worker: WorkerProcess) -> int:
     status = Path(f"/proc/{worker.process.pid}/status").read_text()
     return int(status.split("VmHWM:")[1].split()[0])
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
-def test_notes_of_large_inner_calls_take_little_memory(worker: WorkerProcess) -> None:
+@pytest.mark.parametrize(("method", "count"), [("pass_texts", 100), ("pass_objects", 300)])
+def test_notes_of_large_inner_calls_take_little_memory(worker, method: str, count: int) -> None:
     before = peak_kib(worker)
-    notes = notes_of(worker, call("first", "pass_texts", 100, of=DOOR))
-    assert notes.count(b"take") == 100
-    # The arguments of each call have more than 1 MB.
+    notes = notes_of(worker, call("first", method, count, of=DOOR))
+    assert notes.count(b"take") == count
+    # The arguments of each call have more than 200 kB.
     assert peak_kib(worker) - before < 30_000

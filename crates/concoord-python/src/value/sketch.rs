@@ -17,12 +17,12 @@ use pyo3::{PyTypeInfo, intern};
 
 use super::{Library, encode_result};
 
-/// A sketch ends after so many items, and each string after so many characters. That is more than a
+/// A sketch ends after so many items, and each string after about so many bytes. That is more than a
 /// record keeps, so the record knows that it is cut.
 const LENGTH_MAX: usize = KEPT_BYTES_MAX + 1;
 
-/// It also ends after so many bytes of strings, each counted up to [`LENGTH_MAX`]. A worker holds
-/// the sketches of all inner calls of a step.
+/// It also ends after so many bytes of strings and names. A worker holds the sketches of all inner
+/// calls of a step.
 const STRING_BYTES_MAX: usize = 4 * LENGTH_MAX;
 
 const DEPTH_MAX: usize = 8;
@@ -56,8 +56,15 @@ impl Sketch {
 
     /// Counts the bytes of a string, and returns them.
     fn counted<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
-        self.string_bytes += bytes.len().min(LENGTH_MAX);
+        self.string_bytes += bytes.len();
         bytes
+    }
+
+    /// Counts the beginning of a text, and returns it.
+    fn text(&mut self, text: &str) -> String {
+        let beginning = text.split_at(text.ceil_char_boundary(LENGTH_MAX)).0;
+        self.string_bytes += beginning.len();
+        beginning.into()
     }
 
     fn value(&mut self, object: &Bound<'_, PyAny>, depth: usize) -> Value {
@@ -66,7 +73,9 @@ impl Sketch {
             return OMISSION.into();
         }
         self.convert(object, depth).ok().flatten().unwrap_or_else(|| {
-            Value::Str(format!("<{}>", class_name(&object.get_type()).unwrap_or_default()))
+            Value::Str(
+                self.text(&format!("<{}>", class_name(&object.get_type()).unwrap_or_default())),
+            )
         })
     }
 
@@ -84,7 +93,7 @@ impl Sketch {
             Value::Float(float.value())
         } else if object.is_exact_instance_of::<PyString>() {
             let text = beginning()?.cast_into::<PyString>()?.encode_utf8()?;
-            Value::Str(String::from_utf8_lossy(self.counted(text.as_bytes())).into())
+            Value::Str(self.text(&String::from_utf8_lossy(text.as_bytes())))
         } else if object.is_exact_instance_of::<PyBytes>() {
             Value::Bytes(self.counted(beginning()?.cast_into::<PyBytes>()?.as_bytes()).into())
         } else if let Ok(list) = object.cast::<PyList>() {
@@ -128,6 +137,7 @@ impl Sketch {
         let (module, name) = (own_text(&class, "__module__")?, class_name(&class)?);
         let base = PyBaseException::type_object(py);
         if class.is_subclass(&base)? {
+            let (module, name) = (self.text(&module), self.text(&name));
             let args = base.getattr("args")?.call_method1("__get__", (object,))?;
             let args = self.items(args.cast_into::<PyTuple>()?.iter(), depth);
             let exception = Exception { module, name, args, ..Exception::default() };
@@ -140,11 +150,11 @@ impl Sketch {
         } else {
             return Ok(None);
         };
-        let mut fields = Vec::new();
+        let (module, name, mut fields) = (self.text(&module), self.text(&name), Vec::new());
         for name in names {
             if let Some(value) = field(object, &name).filter(|_| self.has_room()) {
                 let name = if kind == InstanceKind::Enum { name.replace('_', "") } else { name };
-                fields.push((name, self.value(&value, depth + 1)));
+                fields.push((self.text(&name), self.value(&value, depth + 1)));
             }
         }
         let (hashable, ordered, uncompared) = (true, false, Vec::new());

@@ -51,8 +51,8 @@ struct Open {
     is_noted: bool,
     caller: Option<CallId>,
     is_hidden: bool,
-    /// Whether a hidden act inside of it has raised an exception, which its own may contain.
-    has_hidden_exception: bool,
+    /// Whether a hidden act inside of it has raised or was refused. Its own outcome may repeat that.
+    has_hidden_failure: bool,
 }
 
 #[derive(Default)]
@@ -85,15 +85,15 @@ impl StepNotes {
         noted.caller = noted.caller.or(outer.caller);
         let depth = u8::try_from(self.open.len()).unwrap_or(u8::MAX);
         let (at, caller) = (self.all.len(), noted.caller);
-        self.open.push(Open { at, is_noted, caller, is_hidden, has_hidden_exception: false });
+        self.open.push(Open { at, is_noted, caller, is_hidden, has_hidden_failure: false });
         self.all.extend(is_noted.then_some(Noted { depth, hides_arguments: is_hidden, ..noted }));
     }
 
     fn end(&mut self, outcome: Option<Outcome>) {
         let Some(open) = self.open.pop() else { return };
         let hides_outcome = open.hides(outcome.as_ref());
-        if let (Some(outer), Some(Outcome::Raised(_))) = (self.open.last_mut(), &outcome) {
-            outer.has_hidden_exception |= hides_outcome;
+        if let Some(outer) = self.open.last_mut() {
+            outer.has_hidden_failure |= hides_outcome && is_failure(outcome.as_ref());
         }
         if let Some(noted) = self.all.get_mut(open.at).filter(|_| open.is_noted) {
             (noted.outcome, noted.hides_outcome) = (outcome, hides_outcome);
@@ -111,8 +111,12 @@ impl StepNotes {
 
 impl Open {
     fn hides(&self, outcome: Option<&Outcome>) -> bool {
-        self.is_hidden || self.has_hidden_exception && matches!(outcome, Some(Outcome::Raised(_)))
+        self.is_hidden || self.has_hidden_failure && is_failure(outcome)
     }
+}
+
+const fn is_failure(outcome: Option<&Outcome>) -> bool {
+    matches!(outcome, Some(Outcome::Raised(_) | Outcome::Refused(_)))
 }
 
 impl Noted {
