@@ -246,7 +246,8 @@ impl Shared {
                 )];
             }
             let take = |id, data: Option<serde_json::Value>| {
-                let reading = reading.get_or_insert(Reading::new(keys, (asked_at, self.now()), id));
+                let reading =
+                    reading.get_or_insert_with(|| Reading::new(keys, (asked_at, self.now()), id));
                 reading.positions.1 = id;
                 if let Some(data) = data {
                     let item = data.as_i64().or_else(|| data[2].as_i64());
