@@ -182,7 +182,9 @@ def raise_(error):
     ],
     ids=range(9),
 )
-def test_mistake_of_a_task_gives_a_clear_error(jobs, body, text, attempts):
+def test_mistake_of_a_task_gives_a_clear_error(jobs, caplog, body, text, attempts):
+    # pytest-xdist can't pass on a report whose captured log has a lone surrogate.
+    caplog.set_level("CRITICAL")
     handle = jobs.task(max_attempts=2, backoff=0)(body).start()
     with jobs.worker(), pytest.raises(JobFailedError, match=text):
         handle.result(30)
