@@ -113,7 +113,7 @@ compare-locks:
 	@benches/compare/run locks
 
 compare-revisions:
-	@python3 scripts/revisions.py $(BASE)
+	@python3 scripts/revisions.py $(BASE) $(OPTIONS)
 
 compare-history:
 	@python3 scripts/revisions.py --history

@@ -199,9 +199,10 @@ def variants_of(options: argparse.Namespace) -> tuple[Variant, Variant]:
         now = Variant("now", program, python_of(program))
     else:
         now = Variant("now", options.program.resolve(), Path(sys.executable))
+    off = now._replace(name="off", options=("--history", "0"))
     if before is None:
-        return now._replace(name="off", options=("--history", "0")), now._replace(name="on")
-    return Variant("before", before, python_of(before)), now
+        return off, now._replace(name="on")
+    return Variant("before", before, python_of(before)), off if options.without_history else now
 
 
 def main() -> int:
@@ -212,6 +213,9 @@ def main() -> int:
     other.add_argument("--history", action="store_true", help="compare it with `--history 0`")
     parser.add_argument(
         "--program", type=Path, help="a build of this checkout, whose package this Python has"
+    )
+    parser.add_argument(
+        "--without-history", action="store_true", help="run this checkout with `--history 0`"
     )
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--seconds", type=float, default=2, help="how long each load runs")
