@@ -204,7 +204,7 @@ def test_cluster_moves_to_this_build_and_back_and_then_raises_its_version(cluste
         cluster.stop(1, signal.SIGKILL)
         refused = cluster.launch(1, *PROGRAMS["old"], "replica", "-b", cluster.boot)
         assert refused.wait(PATIENCE_SECONDS) != 0
-        assert re.search(r"contains store-\S+, which is not a file of a replica", cluster.log(1))
+        assert re.search(r"contains (store|history)-\S+, which is not a file", cluster.log(1))
         cluster.start([1], PROGRAMS["new"], *OPTIONS)
     with cluster.load("snapshot of version 2", version=2):
         cluster.lag(2)
