@@ -1,0 +1,42 @@
+"""Reads the durations that the Python API takes.
+
+The source of a class in `concoord.object` must not import this module: clusters store that source,
+and workers of release 2.0 run it. Its proxy converts the durations.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+from typing import TypeAlias
+
+Duration: TypeAlias = float | datetime.timedelta | str
+"""A number of seconds, a `timedelta`, or text such as `"250ms"`, `"10s"`, `"1h30m"` or `"2d"`."""
+
+_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
+_NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}"
+_PART = rf"({_NUMBER}) *(ms|[smhdw]) *"
+
+
+def to_seconds(name: str, duration: object) -> float:
+    """Return the seconds of the argument with that name. The caller checks their range.
+
+    Text has the units `ms`, `s`, `m`, `h`, `d` and `w`. A number without a unit is seconds.
+    """
+    if isinstance(duration, datetime.timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, str):
+        text = duration.strip()
+        if re.fullmatch(_NUMBER, text):
+            return float(text)
+        if re.fullmatch(f"(?:{_PART})+", text):
+            total_ms = sum(float(n) * _UNITS_MS[unit] for n, unit in re.findall(_PART, text))
+            # Without rounding, 1.1 hours would be 3960.0000000000005 seconds.
+            return round(total_ms / 1000, 9)
+    elif hasattr(duration, "__float__"):
+        return float(duration)
+    message = (
+        f"{name} must be a number of seconds, a timedelta, or text such as '250ms', '10s', "
+        f"'1h30m' or '2d', not {duration!r:.60}"
+    )
+    raise (ValueError if isinstance(duration, str) else TypeError)(message)
