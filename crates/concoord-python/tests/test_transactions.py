@@ -20,7 +20,7 @@ from teller import Closed, Overdrawn
 
 import concoord
 from concoord import aio
-from concoord._host import store_host
+from concoord._host import timer_host
 from concoord.exception import (
     AccessDeniedError,
     ConflictError,
@@ -191,7 +191,7 @@ def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
 
 
 def test_overdue_timers_fire_before_the_calls_and_are_not_undone(monkeypatch) -> None:
-    monkeypatch.setattr(store_host, "TIMERS_MAX", 1)
+    monkeypatch.setattr(timer_host, "TIMERS_MAX", 1)
     place = Place(None)
     ledgers = [place.ledger(name) for name in "abcde"]
     *_, read, changed = ledgers

@@ -11,7 +11,7 @@ import pytest
 from frames import WorkerProcess
 from test_stored_objects import WAKE, call, lost
 
-from concoord._host.store_host import SWEPT_MAX
+from concoord._host.sweep_host import SWEPT_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

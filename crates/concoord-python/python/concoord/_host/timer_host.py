@@ -1,0 +1,112 @@
+"""Fires the timers that are due at the beginning of a log entry.
+
+Any number may be due at once, so an entry fires only some. Before a call changes an object, the
+rest of its own are fired. A read-only call may still see the earlier state.
+
+A timer may crash workers. `_host/strikes.py` finds out which one to drop.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from concoord._host import determinism
+from concoord._host import waits as _waits
+from concoord._host.due_objects import DueObjects
+from concoord._host.strikes import Strikes
+from concoord._host.sweep_host import SweepHost, report_dropped
+
+if TYPE_CHECKING:
+    from concoord._concoord import Records
+    from concoord._host.classes import Classes
+    from concoord._host.waits import Key
+
+TIMERS_MAX = 500
+"""So many timers fire at the beginning of an entry. The others wait for the next one."""
+
+
+class TimerHost(SweepHost):
+    """Objects whose timers fire."""
+
+    def __init__(self, classes: Classes, records: Records) -> None:
+        """Start with the timers in the store."""
+        super().__init__(classes, records)
+        self._quiet_until: float = 0
+        """No timer is due before this time, as long as no step runs."""
+        self._has_overdue_timers = False
+
+    def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
+        """Begin a log entry, or a further part of it. Timers fire with the first part only."""
+        determinism.begin(index, time_ms)
+        self._clock = max(self._clock, clock_ms)
+        is_quiet, self._quiet_until = self._clock < self._quiet_until, 0
+        if index == self._index:
+            return
+        self._index, self._entry = index, self._entry + 1
+        self._has_overdue_timers, due = False, None if is_quiet else self._overdue()
+        if due is not None and self._strikes != Strikes() and self._awaits_sweep(due):
+            # Its share of the sweep would run before its timer, and so share the blame.
+            self._has_overdue_timers, due = not skips_first, None
+        self._defers_sweep = due is not None and self._strikes.timers > 0
+        if skips_first:
+            if due is not None and self._strikes.blame_timer():
+                self._drop_timer(due)
+            return
+        self._strikes.timers = 0
+        if due is not None:
+            self._fire_timers(due)
+
+    def wake_at(self) -> int | None:
+        """Return when the next `wake` is due, or `None`."""
+        if self._removed:
+            self._finish_removals()
+        first = self._first_due()
+        self._quiet_until = math.inf if first is None else first[0]
+        # The leader proposes one entry for each time that it is told.
+        is_overdue = self._has_overdue_timers and self._quiet_until <= self._clock
+        if is_overdue or self._is_ending or (self._hooked and self._next_swept()):
+            return self._clock + 1
+        return None if first is None else first[0]
+
+    def _fire_timers(self, due: Key | None) -> None:
+        for _ in range(TIMERS_MAX):
+            if due is None:
+                return
+            if not self._fire_next(due):
+                break
+            due = self._overdue()
+        self._has_overdue_timers = True
+
+    def _first_due(self) -> tuple[int, Key] | None:
+        if self._due is None:
+            self._due = DueObjects(self._objects, self._classes)
+        elif self._current is not None:
+            self._due.update(*self._current)
+        return self._due.first()
+
+    def _overdue(self) -> Key | None:
+        """Return the object whose timer must fire next, if that is due."""
+        first = self._first_due()
+        return first[1] if first is not None and first[0] <= self._clock else None
+
+    def _fire_next(self, key: Key) -> bool:
+        """Fire the first timer of an object, if that is due. Return whether it was."""
+        self._end_pending_sessions(key)
+        self._enter(key)
+        loaded = self._objects.changed[key]
+        timer = loaded.waits.first_timer()
+        # A timer never fires with the entry that has set it. Otherwise a method that calls itself
+        # after 0 seconds would never end.
+        if timer is None or timer.due > self._clock or timer.number > loaded.last_old_timer:
+            return False
+        loaded.waits.stop_timer(timer.number)
+        self._draws.step = ("timer", key, timer.number)
+        self._fire(key, timer)
+        return True
+
+    def _drop_timer(self, key: Key) -> None:
+        self._enter(key)
+        timer = _waits.current().timers[0]
+        _waits.current().stop_timer(timer.number)
+        report_dropped(f"a call of {timer.method} that call_later set")
