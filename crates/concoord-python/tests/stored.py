@@ -37,6 +37,9 @@ class Account:
     def later(self, seconds):
         return concoord.call_later(seconds, "note", "timer")
 
+    def dated(self, when):
+        return concoord.call_at(when, "note", "dated")
+
     def cancel(self, number):
         return concoord.cancel_later(number)
 

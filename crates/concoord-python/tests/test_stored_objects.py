@@ -73,7 +73,7 @@ def accounts():
             yield worker
 
 
-def random_step(chance: random.Random, last_number: int):
+def random_step(chance: random.Random, last_number: int, now: float):
     name, session = chance.randrange(12), chance.randrange(1, 40)
     which = chance.choice(["lock", "permits"])
     tags = [f"tag {chance.randrange(200)}" for _ in range(chance.randrange(30))]
@@ -84,6 +84,7 @@ def random_step(chance: random.Random, last_number: int):
             call(name, "untag", chance.randrange(20)),
             call(name, "swap"),
             call(name, "later", chance.randrange(30) / 1000),
+            call(name, "dated", now + chance.randrange(-5, 30) / 1000),
             call(name, "cancel", chance.randrange(8)),
             call(name, "watch", session=session),
             call(name, "acquire", which, session=session),
@@ -108,8 +109,11 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
         roomy, _, reader, _ = workers
         lagging, unstored = workers[1], []
         for entry in range(200):
-            steps = [random_step(chance, roomy.number) for _ in range(chance.randrange(1, 6))]
-            results = [repr((it.apply(*steps, clock_ms=entry), it.wake_at)) for it in workers]
+            # Now and then, the wall clock jumps.
+            times = {"clock_ms": entry, "time_ms": 10**12 + entry + entry // 25 * 15}
+            count, now = chance.randrange(1, 6), times["time_ms"] / 1000
+            steps = [random_step(chance, roomy.number, now) for _ in range(count)]
+            results = [repr((it.apply(*steps, **times), it.wake_at)) for it in workers]
             assert len(set(results)) == 1, f"entry {entry}: {steps}"
             look(reader, chance.randrange(12))
             if chance.random() < 0.1:
@@ -134,7 +138,7 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
         seen = [[look(it, name) for name in range(12)] for it in workers]
         assert all(each == seen[0] for each in seen)
         texts = {text.split()[0] for _, _, notes in seen[0] for text, _, _ in notes}
-        assert texts == {"timer", "lost"}
+        assert texts == {"timer", "dated", "lost"}
         assert len(reader.store.read) > len(roomy.store.read)
 
 
@@ -320,6 +324,23 @@ def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerPro
         assert len(objects_in(worker.checkpoint())) == 501
         wake_until_idle(worker)
         assert all(look(worker, name, "texts") == ["timer"] for name in range(0, 1200, 7))
+
+
+def test_timer_for_a_date_costs_no_write_and_is_not_delayed_by_an_outage() -> None:
+    start, day = 1_800_000_000_000, 86_400_000
+    with WorkerProcess(ACCOUNT) as first:
+        dated = [call(name, "dated", (start + name * day) / 1000) for name in (1, 2)]
+        first.apply(*dated, call(1, "later", 3600), time_ms=start)
+        first.checkpoint()
+        with continued(first) as worker:
+            worker.apply((WAKE,), time_ms=start + 10_000, clock_ms=10_000)
+            assert (worker.wake_at, worker.store.read, worker.checkpoint()) == (20_000, [], {})
+            worker.apply((WAKE,), time_ms=start + day - 50, clock_ms=20_000)
+            assert (worker.wake_at, look(worker, 1, "texts")) == (20_050, [])
+            worker.apply((WAKE,), time_ms=start + day, clock_ms=20_001)
+            assert [look(worker, name, "texts") for name in (1, 2)] == [["dated"], []]
+            assert worker.apply(call(2, "cancel", 1), time_ms=start + day) == [True]
+            assert worker.wake_at == 3_600_000
 
 
 @pytest.mark.parametrize("how", ["dump", "load"])

@@ -34,6 +34,7 @@ from concoord._client.session import Session
 from concoord._client.transaction import Transaction
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
 from concoord._host.callers import Caller
+from concoord._host.object_waits import call_at
 from concoord._host.other_objects import (
     atomic,
     call_when_lost,
@@ -68,6 +69,7 @@ __all__ = [
     "__version__",
     "atomic",
     "batch",
+    "call_at",
     "call_later",
     "call_when_lost",
     "caller",

@@ -45,14 +45,9 @@ class FencingHost(StoreHost):
         key = class_name, name
         self._finish_removals()
         self._end_pending_sessions(key)
-        while self._has_due_timer(key) and self._fire_next(key):
+        while self._due_timer(key) and self._fire_next(key):
             pass
         self._call_lost_hook(key)
-
-    def _has_due_timer(self, key: Key) -> bool:
-        found = self._objects.find(key)
-        due = None if found is None else found.waits.wake_at()
-        return due is not None and due <= self._clock
 
     def guards(self, class_name: str, name: str, token: int) -> bool:
         """Return whether a token of an object is valid, after `begin_step`.

@@ -90,12 +90,13 @@ def declared_holders(instance: Any, name: str) -> dict[int, float]:
 
 
 def timers_of(own: Waits) -> list[Timer]:
-    """Return the calls of `call_later` in the order in which they are due, without a copy."""
+    """Return the calls of `call_later` and then of `call_at`, each in order, without a copy."""
     timers: list[Timer] = own.__getstate__()[1]
     return timers
 
 
 def _described(timer: Timer, clock_start_ms: int) -> dict[str, Any]:
     method = str.__getitem__(timer.method, slice(NAME_CHARS_MAX))
-    due = (clock_start_ms + timer.due) / 1000
+    start_ms = clock_start_ms if timer.due < _waits.WALL_CLOCK else -_waits.WALL_CLOCK
+    due = (start_ms + timer.due) / 1000
     return {"due": due, "method": method.encode(errors="backslashreplace").decode()}

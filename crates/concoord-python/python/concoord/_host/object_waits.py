@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import bisect
 import collections
+import math
+import time
 from typing import TYPE_CHECKING, Any
 
+from concoord._host import determinism
+from concoord._host import version as _version
+from concoord._host import waits as _waits
 from concoord._host.copies import IMMUTABLE
-from concoord._host.waits import Command, Timer, Waits, call_id
+from concoord._host.waits import DUE_MAX_MS, WALL_CLOCK, Command, Timer, Waits, call_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -88,9 +94,17 @@ class ObjectWaits(Waits):
         """All calls that the object will make to itself."""
         return *self._timers, *self._lost.values()
 
-    def first_timer(self) -> Timer | None:
-        """Return the timer that is due first."""
-        return self._timers[0] if self._timers else None
+    def first_timers(self) -> list[Timer]:
+        """Return the first timer of `call_later` and the first of `call_at`, if there are any."""
+        timers = self._timers
+        if timers and timers[0].due < WALL_CLOCK <= timers[-1].due:
+            return [timers[0], timers[bisect.bisect(timers, DUE_MAX_MS, key=lambda it: it.due)]]
+        return timers[:1]
+
+    def set_wall_timer(self, time_ms: int, method: str, args: Any, kwargs: Any) -> int:
+        """Set a timer by wall clock time. Return its number."""
+        self._check_may_change("call_at")
+        return self._add_timer(WALL_CLOCK + min(time_ms, DUE_MAX_MS), method, args, kwargs)
 
     def has_sessions(self) -> bool:
         """Return whether the end of any session concerns the object."""
@@ -128,6 +142,28 @@ class ObjectWaits(Waits):
     def _stop(self, is_stopped: Any) -> None:
         super()._stop(is_stopped)
         self._lost = {number: call for number, call in self._lost.items() if not is_stopped(call)}
+
+
+def call_at(when: float, method: str, /, *args: Any, **kwargs: Any) -> int:
+    """Call a method of the current object once `time.time()` has reached `when`.
+
+    Use it for dates. Unlike a timer of `call_later`, this one is not delayed by the time that the
+    cluster was down. Return a number for `cancel_later`.
+    """
+    if _version.is_old_worker() and not determinism.is_loading():
+        message = "call_at needs ConCoord 2.1 or later on all replicas"
+        raise RuntimeError(message)
+    if not isinstance(when, int | float) or not isinstance(method, str):
+        message = "call_at needs seconds since 1970, as time.time() has them, and a method's name"
+        raise TypeError(message)
+    time_ms, waits = math.ceil(round(when * 1000, 3)), _waits.current()
+    # A timer in the past would sort before those that have waited longer. `LocalObjects` advances
+    # only log time.
+    if not (_version.is_worker and isinstance(waits, ObjectWaits) and when > time.time()):
+        return _waits.call_later(when - time.time(), method, *args, **kwargs)
+    if _waits.check_method is not None:
+        _waits.check_method(method)
+    return waits.set_wall_timer(time_ms, method, args, kwargs)
 
 
 def _is_plain(call: Parked) -> bool:

@@ -142,7 +142,7 @@ class Objects:
         if loaded is not None:
             return loaded
         loaded = self.changed[key] = self.find(key) or Loaded(None, ObjectWaits(), 0)
-        loaded.due = None
+        loaded.dues = ()
         if self._cache.pop(key, None) is not None:
             self._cache_size -= self._size_in_cache(loaded)
             self._changed_size += self._size_in_cache(loaded)

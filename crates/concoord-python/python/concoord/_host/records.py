@@ -3,7 +3,7 @@
 Each class has a table in the store, with these keys:
 
     o name                    the object, with its parked calls, timers and owned locks
-    d time name               index: the first timer of the object is due then
+    d time name               index: the first timer of the object is due then; one for each clock
     s session sequence name   index: this call is parked there, or (0) the session owns something
     h                         the `Header` of the class
 
@@ -44,7 +44,7 @@ class Loaded:
     """An object in memory, or the absence of one."""
 
     __slots__ = (
-        "due", "entry", "index_keys", "instance", "is_large", "last_old_timer", "sessions_seen",
+        "dues", "entry", "index_keys", "instance", "is_large", "last_old_timer", "sessions_seen",
         "size", "version", "waits",
     )  # fmt: skip
 
@@ -61,8 +61,8 @@ class Loaded:
         self.index_keys = NO_KEYS
         """The keys that point to its record."""
         self.is_large = False
-        self.due: int | None = None
-        """When its first timer was due at the end of its last step."""
+        self.dues: tuple[int, ...] = ()
+        """When its first timers were due at the end of its last step."""
         self.entry = -1
         """The last entry that has changed it, as this worker counts them."""
         self.last_old_timer = 0
@@ -92,12 +92,11 @@ class Loaded:
 
     def keys(self, name: bytes) -> frozenset[bytes]:
         """Return the keys that must point to it now."""
-        timer = self.waits.first_timer()
-        if timer is None and not self.waits.has_sessions():
+        timers = self.waits.first_timers()
+        if not timers and not self.waits.has_sessions():
             return NO_KEYS
         keys = {SESSION_KEY.pack(SESSION, *call) + name for call in self.waits.sessions()}
-        if timer is not None:
-            keys.add(DUE_KEY.pack(DUE, timer.due) + name)
+        keys.update(DUE_KEY.pack(DUE, timer.due) + name for timer in timers)
         return frozenset(keys)
 
     def has_sets(self) -> bool:

@@ -30,6 +30,9 @@ SKIPS_MAX = 3
 DUE_MAX_MS = 2**63 - 1
 """The latest time of a timer. Replicas store it in 64 bits."""
 
+WALL_CLOCK = DUE_MAX_MS + 1
+"""A timer of `call_at` is due at this number plus its milliseconds since 1970."""
+
 QUEUE = "_concoord_queue"
 """The attribute for the `Queue` in a `BlockingReturn` of `concoord.threadingobject`."""
 
@@ -102,7 +105,7 @@ class Timer(NamedTuple):
     """A call that an object makes to itself at a later time."""
 
     due: int
-    """When to make the call: milliseconds of the cluster's clock."""
+    """When to make the call: milliseconds of the cluster's clock, or see `WALL_CLOCK`."""
     number: int
     key: Any
     """The key of the object."""
@@ -257,6 +260,9 @@ class Waits:
             message = "call_later needs seconds, not a timedelta: pass its total_seconds()"
             raise TypeError(message)
         due = min(self.clock + max(0, -int(-seconds * 1000 // 1)), DUE_MAX_MS)
+        return self._add_timer(due, method, args, kwargs)
+
+    def _add_timer(self, due: int, method: str, args: Any, kwargs: Any) -> int:
         timer = Timer(due, self._next_number(), self.key, method, args, kwargs)
         bisect.insort(self._timers, timer, key=lambda each: each[:2])
         self._due[timer.number] = due

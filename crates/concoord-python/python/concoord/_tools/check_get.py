@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from concoord._tools.program import Program
 
 MARKS = {"concoord.atomic", "concoord.readonly"}
-TIMERS = {"concoord.call_later", "concoord.call_when_lost"}
+TIMERS = {"concoord.call_at", "concoord.call_later", "concoord.call_when_lost"}
 
 
 class Gets:

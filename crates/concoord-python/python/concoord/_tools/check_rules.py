@@ -80,7 +80,7 @@ CHANGING_METHODS = rf"""{STORING_METHODS} | extend(left)? | (\w+_)?update | pop(
     | discard | clear | sort | reverse | rotate | subtract | move_to_end"""
 CHANGING_FUNCTIONS = r"next | (set|del)attr | heapq\.heap\w+ | bisect\.insort\w* | random\.shuffle"
 CHANGING_CALLS = r"""concoord\.(remove(_self)? | fencing_token | emit | call_later | call_when_lost
-    | cancel_later)"""
+    | call_at | cancel_later)"""
 PICKLE_HOOKS = (SNAPSHOT, "__getstate__", "__reduce__", "__reduce_ex__")
 
 Fault = tuple[str, str]
