@@ -556,6 +556,39 @@ def test_hook_that_fails_does_not_undo_a_transaction() -> None:
         objects.advance()
 
 
+class Twin:
+    @concoord.atomic
+    def pair(self, other: str) -> None:
+        self.other = other
+
+    @concoord.atomic
+    def drop(self, name: str) -> bool:
+        return concoord.remove(concoord.get(Twin, name))
+
+    @concoord.atomic
+    def __concoord_removing__(self) -> None:
+        concoord.emit(self.drop(self.other))
+
+
+def test_hooks_that_remove_each_other_run_once() -> None:
+    objects = LocalObjects(Twin)
+    for name, other in "ab", "ba":
+        objects.get(Twin, name).pair(other)
+    assert objects.get(Twin).drop("a")
+    assert objects.names(Twin) == [""]
+    assert objects.emitted(Twin, "a") == objects.emitted(Twin, "b") == [True]
+
+
+def test_hook_that_fails_keeps_its_object_from_a_method_and_from_a_reset() -> None:
+    objects = LocalObjects(Twin)
+    objects.get(Twin, "single").__concoordinit__()
+    with pytest.raises(AttributeError, match="other"):
+        objects.get(Twin).drop("single")
+    with pytest.raises(AttributeError, match="other"):
+        objects.get(Twin, "single").__concoordinit__()
+    assert objects.names(Twin) == ["single"]
+
+
 class Talkative(Broken):
     def __concoord_removing__(self) -> None:
         concoord.emit(bytes(5 << 20))

@@ -285,8 +285,8 @@ class Shop:
         concoord.get(Jobs, "q").check_planner()
 
     @concoord.atomic
-    def vandalize(self, job):
-        concoord.remove(concoord.get(StoredJob, job))
+    def vandalize(self, name, cls="StoredJob"):
+        concoord.remove(concoord.get(globals()[cls], name))
 
 
 def test_atomic_method_starts_a_job_only_if_it_succeeds(objects):
@@ -409,12 +409,34 @@ def test_queue_reaches_no_job_of_another(objects):
         objects.get(Jobs, "a/b").moved((None, None), None)
 
 
-def test_job_that_another_class_has_removed_blocks_no_other_job(objects):
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("how", ["method", "reset"])
+def test_job_that_is_removed_or_reset_frees_the_slot_of_its_key(objects, how, is_running):
     queue = objects.get(Jobs, "q")
     for name in "ab":
-        queue.start("task", id=name)
-    objects.get(Shop).vandalize("q/a")
-    assert [it["id"] for it in take(queue) + take(queue)] == ["b"]
+        queue.start("task", id=name, key="key")
+    if is_running:
+        take(queue)
+    if how == "method":
+        objects.get(Shop).vandalize("q/a")
+    else:
+        objects.get(StoredJob, "q/a").__concoordinit__()
+    with pytest.raises(NoSuchJobError):
+        queue.cancel("a")
+    assert [it["id"] for it in take(queue)] == ["b"]
+    assert queue.counts()["tasks"] == {"task": {"running": 1}}
+
+
+def test_reset_that_fails_or_is_refused_keeps_the_job(objects):
+    queue = objects.get(Jobs, "q")
+    queue.start("task", id="a")
+    with pytest.raises(TypeError):
+        objects.get(StoredJob, "q/a").__concoordinit__("wrong")
+    with pytest.raises(RefusedError, match="still has jobs"):
+        queue.__concoordinit__()
+    with pytest.raises(RefusedError, match="still has jobs"):
+        objects.get(Shop).vandalize("q", Jobs.__name__)
+    assert [it["id"] for it in take(queue)] == ["a"]
 
 
 @pytest.mark.parametrize(

@@ -28,12 +28,13 @@ from concoord._host import other_objects
 from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._host.callers import Caller
+from concoord._host.classes import REMOVING_HOOK
 from concoord._host.copies import copy, detached
 from concoord._host.fencing_host import FencingHost
 from concoord._host.host import removed_error
 from concoord._host.saved_object import SavedObject
 from concoord._host.state import describe
-from concoord._interface import ATOMIC
+from concoord._interface import ATOMIC, INIT
 from concoord._models.effort import call_budget
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
 
@@ -134,6 +135,8 @@ class AtomicHost(FencingHost):
         return instance
 
     def _create_and_call(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        if method == INIT and self._has_removing_hook(key) and self._peek(key) is not None:
+            return self._reset(key, *args, **kwargs)
         is_atomic = hasattr(self._classes[key[0]].callables.get(method), ATOMIC)
         mark = key, len(self._savepoints)
         if is_atomic and self._peek(key) is None:
@@ -146,6 +149,19 @@ class AtomicHost(FencingHost):
             raise
         finally:
             self._tentative.discard(mark)
+
+    def _reset(self, key: Key, /, *args: Any, **kwargs: Any) -> None:
+        """Remove an object with its hook and create it again, or do neither."""
+        step = _waits.current().step
+
+        def run() -> None:
+            self._call_removing_hook(key)
+            self._resume(key, step)
+            self._init(key, *args, **kwargs)
+
+        if not self._savepoints:
+            self._used.clear()
+        self._with_savepoint(key, run, _is_failure)
 
     def _is_reading(self) -> bool:
         return _waits.current() is self._nobody
@@ -299,6 +315,12 @@ class AtomicHost(FencingHost):
         key = self._names[cls], name
         method = self._classes[key[0]].internal_names.get(method, method)
         self._check_call(key, method)
+        return self._call_inner(key, method, args, kwargs)
+
+    def _call_inner(self, key: Key, method: str, args: Any, kwargs: Any) -> Any:
+        if len(self._callers) == DEPTH_MAX:
+            message = f"calls through concoord.get may be nested at most {DEPTH_MAX} deep"
+            raise RecursionError(message)
         caller, waits = self._changing(), _waits.current()
         step, caller_name, emitted = waits.step, waits.name, len(self.outbox)
         args, kwargs = copy((args, kwargs)) if kwargs else (copy(args), kwargs)
@@ -338,9 +360,6 @@ class AtomicHost(FencingHost):
         if self._is_reading() and method not in hosted.read_only:
             message = f"a read-only method can't call {key[0]}.{method}, which is not read-only"
             raise RuntimeError(message)
-        if len(self._callers) == DEPTH_MAX:
-            message = f"calls through concoord.get may be nested at most {DEPTH_MAX} deep"
-            raise RecursionError(message)
         self._use(key)
 
     def _use(self, key: Key) -> None:
@@ -365,6 +384,8 @@ class AtomicHost(FencingHost):
                 if not waits.lost_calls(session) and session in dict(waits.sessions()):
                     Notes.add_session_end(key, session)
                 waits.end_session(session)
+            if method == REMOVING_HOOK:
+                return getattr(self._peek(key), method)()
             return self.method(*key, method)(*arguments[0], **arguments[1])
 
         # A method that tries to wait has put its caller into a queue.
@@ -397,11 +418,14 @@ class AtomicHost(FencingHost):
             return True
         if not self.exists(*key):
             return False
+        if self._has_removing_hook(key):
+            self._call_inner(key, REMOVING_HOOK, (), {})
         try:
             self._resume(key, step)
             self._save(key)
             Notes.add_removal(key)
-            return self._remove(*key)
+            self._remove(*key)
+            return True
         finally:
             self._resume(caller, step)
 

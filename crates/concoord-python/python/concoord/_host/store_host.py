@@ -116,7 +116,7 @@ class StoreHost(TimerHost, UpgradeHost):
     def remove(self, class_name: str, name: str) -> bool:
         """Remove an object for a client. Return whether it existed."""
         key = class_name, name
-        if class_name in self._classes and hasattr(self._classes[class_name].cls, REMOVING_HOOK):
+        if self._has_removing_hook(key):
             instance, emitted = self._peek(key), len(self.outbox)
             try:
                 if instance is not None:
@@ -129,6 +129,9 @@ class StoreHost(TimerHost, UpgradeHost):
                 self._report_failure(key, instance, REMOVING_HOOK, error)
         return self._remove(*key)
 
+    def _has_removing_hook(self, key: Key) -> bool:
+        return key[0] in self._classes and hasattr(self._classes[key[0]].cls, REMOVING_HOOK)
+
     def _call_removing_hook(self, key: Key) -> None:
         # Without a step, the hook can't make the client wait.
         hook = getattr(self._enter(key), REMOVING_HOOK)
@@ -136,3 +139,6 @@ class StoreHost(TimerHost, UpgradeHost):
             hook()
         except UnblockingReturn as error:
             _waits.current().blocking_outcome(error)
+        except BlockingReturn:
+            message = f"{REMOVING_HOOK} can't wait"
+            raise RuntimeError(message) from None

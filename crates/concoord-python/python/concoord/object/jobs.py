@@ -220,10 +220,7 @@ class Jobs:
     @concoord.readonly
     def outcome(self, id: str) -> Outcome:
         """Return the state of a job, its encoded result, and its last error."""
-        outcome = _job(id).outcome()
-        if outcome[0] is None:
-            raise _no_such_job(id)
-        return outcome
+        return _outcome(id)
 
     @concoord.atomic
     def wait(self, id: str, seconds: float, _concoord_command: Any = None) -> Outcome:
@@ -493,10 +490,8 @@ def _job(id: str) -> StoredJob:
 
 
 def _existing(id: str) -> StoredJob:
-    job = _job(id)
-    if not concoord.exists(job):
-        raise _no_such_job(id)
-    return job
+    _outcome(id)
+    return _job(id)
 
 
 def _held(id: str, token: int) -> StoredJob | None:
@@ -504,8 +499,12 @@ def _held(id: str, token: int) -> StoredJob | None:
     return job if job.is_held(token) else None
 
 
-def _no_such_job(id: str) -> NoSuchJobError:
-    return NoSuchJobError(f"the queue {concoord.object_name()!r} has no job {id!r}")
+def _outcome(id: str) -> Outcome:
+    outcome = _job(id).outcome()
+    if outcome[0] is None:
+        message = f"the queue {concoord.object_name()!r} has no job {id!r}"
+        raise NoSuchJobError(message)
+    return outcome
 
 
 def _encoded(encoded: bytes | None, value: Any = None) -> bytes:

@@ -109,7 +109,7 @@ class StoredJob:
     def begin(self, worker: str, policy: dict[str, Any]) -> tuple[Move, dict[str, Any]] | None:
         """Give a ready job to the caller. Return also what its worker needs."""
         if self.state != READY:
-            # A method of another class has removed the object.
+            # The object was removed, and its hook has failed.
             if self.state is None:
                 concoord.remove_self()
             return None
