@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import datetime
+import json
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
@@ -117,12 +118,41 @@ def test_pause_new_arguments_and_removal_neither_repeat_nor_invent_a_job(cluster
     assert jobs.counts()["totals"]["started"] == 2
 
 
-def test_oldest_missed_due_time_of_a_rule_without_a_task_gets_a_job(cluster, jobs, schedule):
-    schedule.set_rule(cron="@hourly")
+@pytest.mark.parametrize(
+    ("catch_up", "hours"), [(True, [0, 1, 2, 3, 4]), ("latest", [2, 4]), (False, [0, 3])]
+)
+def test_missed_due_times_of_rules_without_a_task_get_jobs(
+    cluster, jobs, schedule, catch_up, hours
+):
+    schedule.set_rule(cron="@hourly", timezone="Europe/Berlin")
     due = schedule.next_due()
     cluster.advance(hours=3)
-    schedule.set_rule(cron="@hourly", task=jobs.tasks["report"], args=["ada"])
-    assert started(jobs, schedule, due + 3 * HOUR) == [id_of(due)]
+    schedule.set_rule(every=HOUR)
+    cluster.advance(hours=2)
+    # This client has not seen the earlier rules.
+    jobs._call("permit_rule")
+    assert not define(schedule, jobs._client.name)
+    schedule.set_rule(cron="@hourly", catch_up=catch_up, task=jobs.tasks["report"], args=["ada"])
+    assert started(jobs, schedule, due + 5 * HOUR) == [id_of(due + it * HOUR) for it in hours]
+
+
+def test_rule_is_not_written_before_its_due_time(cluster, jobs, schedule):
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+    command = [*CONCOORD, "objects", "show", "Schedule", "report", "--json", "-b", cluster.address]
+    (timer,) = json.loads(subprocess.check_output(command))["timers"]
+    assert timer["due"] == schedule.next_due().timestamp()
+
+
+def test_jobs_of_a_rule_stop_piling_up_until_a_worker_takes_them(cluster, jobs, schedule):
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+    due = schedule.next_due()
+    cluster.advance(hours=102)
+    assert len(started(jobs, schedule, due + 100 * HOUR)) == 100
+    until(lambda: "pile up" in str(schedule.rule().error))
+    with jobs.worker():
+        jobs.handle(id_of(due + 5 * HOUR)).result(20)
+    cluster.advance(seconds=10)
+    assert len(started(jobs, schedule, due + 102 * HOUR)) == 102
 
 
 def test_waiting_take_ends_when_the_rule_gets_a_task(jobs, schedule):

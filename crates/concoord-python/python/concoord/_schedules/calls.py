@@ -114,18 +114,26 @@ class ScheduleCalls(abc.ABC):
         if task is not None:
             self._require("paused" in status, "a rule with a task")
             await self.call(self.client.object(_Queue, task["queue"]), "permit_rule")
-        is_defined = status["rule"] is not None and not replace
-        # Repeat if a later due time was assigned between these calls.
-        while not is_defined:
+        # Repeat if the schedule has changed between these calls.
+        while replace or status["rule"] is None:
             now_ms = await self.call(self.client, "now")
-            new = {"replace": replace, "task": task, "timetable": task and rule.timetable(now_ms)}
-            arguments = vars(rule), rule.after(now_ms)
-            is_defined = await self.call(
-                self.client, "define", *arguments, **(new if "paused" in status else {})
-            )
-            if is_defined and status["rule"] not in (None, vars(rule)):
-                self._report_change(status, rule, now_ms)
+            new: dict[str, Any] = {"replace": replace} if "paused" in status else {}
+            if task is not None:
+                earlier = await self._earlier_timetables(status)
+                new.update(task=task, timetable=rule.timetable(now_ms), earlier=earlier)
+            if await self.call(self.client, "define", vars(rule), rule.after(now_ms), **new):
+                if status["rule"] not in (None, vars(rule)):
+                    self._report_change(status, rule, now_ms)
+                break
+            status = await self.call(self.client, "status")
         self._has_seen_rule, self._own_rule = True, rule if replace else None
+
+    async def _earlier_timetables(self, status: dict[str, Any]) -> list[tuple[Any, Any]]:
+        """Compute what the cluster needs to start jobs for the missed due times."""
+        if status["rule"] is None or status["task"] is not None:
+            return []
+        rules = await self.call(self.client, "untimed_rules")
+        return [(each, StoredRule(**each).timetable(status["due_ms"])) for each in rules]
 
     def _report_change(self, old: dict[str, Any], rule: StoredRule, now_ms: int) -> None:
         name, old_rule = self.client.name, StoredRule(**old["rule"])

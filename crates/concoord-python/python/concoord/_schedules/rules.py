@@ -206,7 +206,7 @@ class Rule:
     key: str | None = None
     """Its key, for the task's limit `per_key`."""
     error: str | None = None
-    """Why the job of `next_due` could not be started. The schedule tries it every ten seconds."""
+    """Why the job of `next_due` could not be started. The schedule tries it again."""
 
 
 def read_rule(name: str, status: dict[str, Any]) -> Rule | None:

@@ -52,8 +52,11 @@ CHECK_INTERVAL_MS = 10_000
 Timers use log time, which stands still without a leader. One long timer would fire late.
 """
 
-TASK_CHECK_INTERVAL_MS = 300_000
-"""The same for a rule with a task. There may be very many of these."""
+RETRY_MS_MAX = 300_000
+"""The wait after a job that can't be started doubles from `CHECK_INTERVAL_MS` up to this."""
+
+READY_JOBS_MAX = 100
+"""So many jobs of a rule may wait for a worker. Timers run even above a quota."""
 
 BACKLOG_MAX = 100
 """So many earlier rules keep their missed due times."""
@@ -101,6 +104,8 @@ class Schedule:
         """The job to start for each due time: its `queue`, and arguments of `Jobs.start`."""
         self.timetable: _timetable.Timetable | None = None
         """The due times of a rule with a task."""
+        self.started_ms: list[int] = []
+        """The due times of the latest jobs."""
         self.error: str | None = None
         """Why the last job could not be started."""
         self.is_paused = False
@@ -110,7 +115,7 @@ class Schedule:
         self.attempts = 0
         """How often `due_ms` was assigned."""
         self.failures = 0
-        """How many of these attempts were released, or were lost after `begin`."""
+        """How many of these were released or lost after `begin`, or how many starts have failed."""
         self.retry_at_ms = 0
         """The earliest time of the next attempt."""
         self.last_assigned_ms = 0
@@ -146,11 +151,13 @@ class Schedule:
         timetable: _timetable.Timetable | None = None,
         *,
         replace: bool = True,
+        earlier: list[tuple[dict[str, Any], _timetable.Timetable]] | None = None,
     ) -> bool:
         """Set the rule, unless there is one and `replace` is False.
 
-        A task needs an earlier call of `Jobs.permit_rule` of its queue, in the same session.
-        Return False if the client must try again: `first_due_ms` is no longer the next due time.
+        A task needs an earlier call of `Jobs.permit_rule` of its queue, in the same session, and
+        in `earlier` each of the `untimed_rules` with its timetable. Return False if the client must
+        try again: one is missing, or `first_due_ms` is no longer the next due time.
         """
         if not isinstance(rule, dict):
             message = f"a rule is a dict, not {type(rule).__name__}"
@@ -169,16 +176,21 @@ class Schedule:
         # Another timetable for the same rule comes from newer time zone data.
         if (rule, task, timetable) == (self.rule, self.task, self.timetable):
             return True
-        if self._is_past(first_due_ms):
+        known = [each for each, _ in earlier or ()]
+        is_incomplete = task is not None and any(it not in known for it in self.untimed_rules())
+        if is_incomplete or self._is_past(first_due_ms):
             return False
         self._end_rule(min(_now_ms(), first_due_ms - 1))
+        for span in self.backlog:
+            if span.timetable is None and earlier and span.rule in known:
+                span.timetable = earlier[known.index(span.rule)][1]
         self.rule, self.task, self.timetable = rule, task, timetable
         if task is not None:
             for command in list(self.waiters):
                 self._remove(command)
                 concoord.wake(command, no_runs_error(concoord.object_name()))
         if self.error is not None:
-            self.error, self.retry_at_ms = None, 0
+            self.error, self.retry_at_ms, self.failures = None, 0, 0
         self._begin_rule(first_due_ms)
         return True
 
@@ -294,6 +306,12 @@ class Schedule:
             "task": self.task,
             "error": self.error,
         }
+
+    @concoord.readonly
+    def untimed_rules(self) -> list[dict[str, Any]]:
+        """Return the rules that may have missed due times, and have no timetable."""
+        rules = [*((it.rule, it.timetable) for it in self.backlog), (self.rule, self.timetable)]
+        return [rule for rule, timetable in rules if rule is not None and timetable is None]
 
     @concoord.readonly
     def __str__(self) -> str:
@@ -414,10 +432,11 @@ class Schedule:
             first = next(iter(self.waiters))
             concoord.wake(first, self._assign(self._remove(first)))
             return
+        if self.task is not None and remaining_ms >= DELAY_MIN_MS:
+            self.timer = concoord.call_at((_now_ms() + remaining_ms) / 1000, "_dispatch")
+            return
         # All schedules check at the same times, so that one log entry serves many of them.
         check_ms = CHECK_INTERVAL_MS - round(concoord.log_time() * 1000) % CHECK_INTERVAL_MS
-        if self.task is not None:
-            check_ms += TASK_CHECK_INTERVAL_MS - CHECK_INTERVAL_MS
         delay_ms = max(DELAY_MIN_MS, min(remaining_ms, check_ms))
         self.timer = concoord.call_later(delay_ms / 1000, "_dispatch")
 
@@ -426,7 +445,8 @@ class Schedule:
             self._start_job()
         except Exception as error:  # such as a cluster that has no `Jobs`
             self.error = f"{type(error).__name__}: {error}"[:1000]
-            self.retry_at_ms = _now_ms() + CHECK_INTERVAL_MS
+            delay_ms = min(CHECK_INTERVAL_MS << min(self.failures, 10), RETRY_MS_MAX)
+            self.retry_at_ms, self.failures = _now_ms() + delay_ms, self.failures + 1
 
     @_atomic
     def _check_planner(self, queue: str) -> None:
@@ -435,20 +455,20 @@ class Schedule:
     @_atomic
     def _start_job(self) -> None:
         """Start the job of the due time, and continue with the next one."""
-        span, due_ms = self._current_span(), self.due_ms
-        if span.timetable is None:
-            # Only clients can compute the due times of this earlier rule.
-            next_due_ms = span.until_ms + 1
-        else:
-            if span.rule["catch_up"] == "latest":
-                due_ms = _timetable.latest(span.timetable, due_ms, min(_now_ms(), span.until_ms))
-            after_ms = due_ms if span.rule["catch_up"] else _now_ms()
-            next_due_ms = _timetable.after(span.timetable, after_ms)
-        options = dict(self.task or {})
+        span, due_ms, name = self._current_span(), self.due_ms, concoord.object_name()
+        timetable, options = span.timetable or {}, dict(self.task or {})
         queue = _queue(options.pop("queue"))
-        queue.start(**options, id=job_id(concoord.object_name(), due_ms))
+        if len(self.started_ms) == READY_JOBS_MAX:
+            oldest = queue.show(job_id(name, self.started_ms.pop(0)))
+            if oldest is not None and oldest["state"] == "ready":
+                message = f"the jobs of this rule pile up: {oldest['id']} still waits for a worker"
+                raise RuntimeError(message)
+        if span.rule["catch_up"] == "latest":
+            due_ms = _timetable.latest(timetable, due_ms, min(_now_ms(), span.until_ms))
+        queue.start(**options, id=job_id(name, due_ms))
+        self.started_ms.append(due_ms)
         self.last_assigned_ms, self.error = due_ms, None
-        self._advance(next_due_ms)
+        self._advance(_timetable.after(timetable, due_ms if span.rule["catch_up"] else _now_ms()))
 
     def _remaining_ms(self) -> int | None:
         """Return the time until the run is due; None without a rule, or while held or paused."""

@@ -103,7 +103,6 @@ class Schedule(Proxy):
 
         With a `task` of `Jobs`, the cluster itself starts one job for each due time, as
         `task.start(*args, **kwargs, priority=priority, key=key)` would. No proxy needs to be open.
-        Of the due times that a rule without a task has missed, only the oldest then starts a job.
         """
         rule = StoredRule.required(every, cron, timezone, catch_up=catch_up)
         job = stored_task(self._client.name, task, args, kwargs, priority=priority, key=key)
