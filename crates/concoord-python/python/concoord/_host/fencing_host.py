@@ -10,14 +10,9 @@ So validity needs no rules of its own for undo, eviction and upgrades.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from concoord._concoord import first_token
 from concoord._host import waits as _waits
 from concoord._host.store_host import StoreHost
-
-if TYPE_CHECKING:
-    from concoord._host.waits import Key
 
 
 class FencingHost(StoreHost):

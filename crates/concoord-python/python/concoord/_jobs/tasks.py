@@ -1,18 +1,16 @@
-"""What the proxies of a job queue share: their tasks, and how they start and follow jobs."""
+"""What the proxies of a job queue share: their tasks, and how they start jobs."""
 
 from __future__ import annotations
 
 import dataclasses
 import functools
 import inspect
-import time
 import uuid
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
-from concoord._concoord import decode, encode
-from concoord.exception import JobCancelledError, JobFailedError
-from concoord.object.jobs import COUNT_MAX, WAIT_SECONDS_MAX, check_concurrency
-from concoord.object.storedjob import CANCELLED, DEAD, check_name, check_number, check_policy
+from concoord._concoord import encode
+from concoord.object.jobs import COUNT_MAX, check_concurrency
+from concoord.object.storedjob import check_name, check_number, check_policy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -28,9 +26,6 @@ if TYPE_CHECKING:
         """A task that can be started with these positional arguments."""
 
         def _signature(self, *args: Unpack[Ts]) -> R_co: ...
-
-
-State = Literal["ready", "running", "sleeping", "waiting", "done", "dead", "cancelled"]
 
 
 class TaskOptions(TypedDict, total=False):
@@ -146,32 +141,3 @@ def start_arguments(
     given = options.get("id")
     encoded = encode((args, kwargs or {}))
     return {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
-
-
-def result_of(job: str, state: str, result: bytes, error: str | None) -> Any:
-    """Return the result of a finished job, or raise the reason why it has none."""
-    if state == DEAD:
-        message = f"the job {job!r} is dead: {error}"
-        raise JobFailedError(message)
-    if state == CANCELLED:
-        message = f"the job {job!r} was cancelled"
-        raise JobCancelledError(message)
-    return decode(result)
-
-
-class Deadline:
-    """How long a handle waits for a result."""
-
-    def __init__(self, job: str, timeout: float | None) -> None:
-        """Begin to wait."""
-        self._job, self._timeout, self._start = job, timeout, time.monotonic()
-
-    def remaining(self, state: str) -> float:
-        """Return the seconds for the next wait. Raise `TimeoutError` if there are none."""
-        if self._timeout is None:
-            return WAIT_SECONDS_MAX
-        seconds = self._start + self._timeout - time.monotonic()
-        if seconds <= 0:
-            message = f"the job {self._job!r} is still {state} after {self._timeout} s"
-            raise TimeoutError(message)
-        return min(seconds, WAIT_SECONDS_MAX)

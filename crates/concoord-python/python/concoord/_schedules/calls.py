@@ -13,7 +13,7 @@ import logging
 import os
 import secrets
 import time
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from concoord._client.background import NO_REPLY, send_in_background
 from concoord._client.upgrade_advice import outdated_class
@@ -30,21 +30,19 @@ from concoord.exception import (
 from concoord.object.schedule import TIME_MAX_MS, check_seconds, no_runs_error
 
 if TYPE_CHECKING:
-    import datetime
     from collections.abc import Callable, Coroutine
     from concurrent.futures import Future
 
     from concoord._concoord import Client
+    from concoord._schedules.proxies import BaseRun
 
-T = TypeVar("T")
-R = TypeVar("R", bound="BaseRun")
+Nothing = TypeVar("Nothing")
+R = TypeVar("R", bound="BaseRun[Any]")
 
 CLASS = "concoord.object.schedule.Schedule"
 
 CLOSE_SECONDS = 5
 """How long closing waits until the cluster has taken back the runs of a borrowed session."""
-
-NOT_GUARDED = "a Schedule can't be guarded: fence the writes of the job with run.token"
 
 _RECONNECT_SECONDS = 1
 """How long `run_forever` waits after it has lost contact with the cluster, or was refused."""
@@ -69,22 +67,14 @@ class TimeLimitError(Exception):
     """A job was cancelled at its time limit. That counts as a death, and not as an exception."""
 
 
-def finish(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never suspends, and return its result."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
-    raise AssertionError(coroutine)
-
-
-class ScheduleCalls(abc.ABC):
+class ScheduleCalls(abc.ABC, Generic[Nothing]):
     """The calls of one proxy, and what it remembers between them."""
 
-    def __init__(self, client: Client) -> None:
-        """Use the client of the proxy."""
+    def __init__(self, client: Client, rule: StoredRule | None, *, replace: bool) -> None:
+        """Use the client of the proxy, and the rule of its constructor."""
         self.client = client
+        self.first_rule, self._first_replaces = rule, replace
+        """The rule of the constructor, until it is set."""
         self.open_requests: dict[int, int] = {}
         """The process of each `take` that waits, or whose run has not ended, by its request id."""
         self._is_returned = False
@@ -93,6 +83,10 @@ class ScheduleCalls(abc.ABC):
         """When a `take` has skipped to the latest due time, unless it has returned a run since."""
         self._own_rule: StoredRule | None = None
         self._reported_rule: StoredRule | None = None
+
+    @abc.abstractmethod
+    def end(self, coroutine: Coroutine[Any, Any, None]) -> Nothing:
+        """Run a coroutine, or return it for the caller to await."""
 
     @abc.abstractmethod
     async def call(self, client: Client, method: str, /, *args: Any, **kwargs: Any) -> Any:
@@ -106,10 +100,22 @@ class ScheduleCalls(abc.ABC):
         self, job: Callable[[R], object], run: R, limit: float | None, /
     ) -> None: ...
 
+    async def set_first_rule(self) -> None:
+        """Define the rule of the constructor, unless that is done."""
+        if self.first_rule is not None:
+            await self._define(self.first_rule, None, replace=self._first_replaces)
+            self.first_rule = None
+
     async def set_rule(
-        self, rule: StoredRule, task: dict[str, Any] | None = None, *, replace: bool = True
+        self, rule: StoredRule, task: dict[str, Any] | None, *, replace: bool
     ) -> None:
         """Define the rule, and the job to start for each of its due times."""
+        await self.set_first_rule()
+        await self._define(rule, task, replace=replace)
+
+    async def _define(
+        self, rule: StoredRule, task: dict[str, Any] | None, *, replace: bool
+    ) -> None:
         status = await self.call(self.client, "status")
         if task is not None:
             self._require("paused" in status, "a rule with a task")
@@ -146,7 +152,12 @@ class ScheduleCalls(abc.ABC):
 
     async def rule(self) -> Rule | None:
         """Read the rule."""
-        return read_rule(self.client.name, await self.call(self.client, "status"))
+        return read_rule(self.client.name, await self._status())
+
+    async def _status(self) -> dict[str, Any]:
+        await self.set_first_rule()
+        status: dict[str, Any] = await self.call(self.client, "status")
+        return status
 
     async def pause(self) -> None:
         """Pause the schedule."""
@@ -163,7 +174,7 @@ class ScheduleCalls(abc.ABC):
             is_resumed = await self.call(self.client, "resume", vars(rule), due_ms)
 
     async def _stored_rule(self, action: str) -> StoredRule:
-        status = await self.call(self.client, "status")
+        status = await self._status()
         self._require("paused" in status, f"{action}()")
         if status["rule"] is None:
             message = f"there is no schedule {self.client.name!r} to {action}"
@@ -187,7 +198,7 @@ class ScheduleCalls(abc.ABC):
             check_seconds("time_limit", time_limit)
         start, remaining = time.monotonic(), timeout
         while True:
-            status = await self.call(self.client, "status")
+            status = await self._status()
             is_new = "paused" in status
             self._require(is_new or time_limit is None, "time_limit")
             self._check_status(status, ends_at_removal=ends_at_removal)
@@ -254,9 +265,8 @@ class ScheduleCalls(abc.ABC):
         new_run: Callable[[dict[str, Any], int], R],
         job: Callable[[R], object],
         limits: tuple[int, float, float | None],
-        prepare: Callable[[], Coroutine[Any, Any, None]] | None = None,
     ) -> None:
-        """Run the job for each due time, until the proxy is closed. `prepare` precedes each."""
+        """Run the job for each due time, until the proxy is closed."""
         max_failures, retry_delay, time_limit = limits
         if not isinstance(max_failures, int) or max_failures < 1:
             message = f"max_failures must be a positive int, not {max_failures!r}"
@@ -264,8 +274,6 @@ class ScheduleCalls(abc.ABC):
         check_seconds("retry_delay", retry_delay)
         while True:
             try:
-                if prepare is not None:
-                    await prepare()
                 if run := await self.take(new_run, None, time_limit, ends_at_removal=True):
                     await self._attempt(job, run, limits)
             except ClosedError:
@@ -292,7 +300,7 @@ class ScheduleCalls(abc.ABC):
         except TimeLimitError:
             # The timer of the cluster is late after an election.
             _log.exception("%r has exceeded its time limit of %s s", run, time_limit)
-            await run._release(0)  # noqa: SLF001 - of this module
+            await run._release(0)  # noqa: SLF001 - of this package
             return
         except BaseException as error:
             if not isinstance(error, Exception) or isinstance(error, NotAwaitedError):
@@ -311,73 +319,3 @@ class ScheduleCalls(abc.ABC):
         # A forked child must not end the requests of its parent.
         own = [id_ for id_, process in self.open_requests.copy().items() if process == os.getpid()]
         return [send_in_background(client, "cancel", id_) for id_ in own]
-
-
-class BaseRun:
-    """What the runs of both proxies share."""
-
-    due: datetime.datetime
-    """The due time, in the time zone of the schedule. It is the same for all attempts."""
-    token: int
-    """The fencing token. It is greater than those of all earlier runs of this schedule."""
-    attempt: int
-    """The number of this attempt, from 1. Attempts of clients that died waiting count, too."""
-    failures: int
-    """How many earlier attempts were released, exceeded their time limit, or died in the job."""
-
-    def __init__(self, calls: ScheduleCalls, reply: dict[str, Any], request_id: int) -> None:
-        """Decode the reply of the replicas."""
-        rule = StoredRule(**reply["rule"])
-        self.due = rule.to_datetime(reply["due_ms"])
-        self.token = reply["token"]
-        self.attempt = reply["attempt"]
-        self.failures = reply["failures"]
-        self._next_due_ms = rule.after(reply["due_ms" if rule.catch_up else "now_ms"])
-        self._time_limit = reply.get("time_limit")
-        self._calls, self._client, self._request_id = calls, calls.client, request_id
-        self._process = os.getpid()
-        self._has_ended = False
-
-    async def _complete(self) -> None:
-        await self._end("complete", self._next_due_ms)
-
-    async def _release(self, delay: float) -> None:
-        check_seconds("delay", delay)
-        await self._end("release", delay)
-
-    def _abandon(self) -> None:
-        """Release the run without waiting, so that an exception of its block is not delayed."""
-        if self._is_open():
-            send_in_background(self._client, "release", self.token)
-            self._calls.open_requests.pop(self._request_id, None)
-
-    def _is_open(self) -> bool:
-        # A forked child must not end the run of its parent.
-        return not self._has_ended and self._process == os.getpid()
-
-    async def _end(self, method: str, argument: float) -> None:
-        if not self._is_open():
-            return
-        self._has_ended = True
-        self._calls.open_requests.pop(self._request_id, None)
-        try:
-            is_valid = await self._calls.call(self._client, method, self.token, argument)
-        except SessionExpiredError as error:
-            message = f"{self!r} may be assigned again: the session of this client has ended"
-            raise LockLost(message, "session ended") from error
-        except BaseException:
-            send_in_background(self._client, method, self.token, argument)
-            raise
-        if is_valid is None:
-            message = f"{self!r} has lost its schedule, which was removed"
-            raise LockLost(message, "released")
-        if not is_valid:
-            cause = (
-                "was lost" if self._time_limit is None else "exceeded its time limit or was lost"
-            )
-            message = f"{self!r} {cause} before it ended, so its due time is assigned again"
-            raise LockLost(message, "session ended" if self._time_limit is None else "released")
-
-    def __repr__(self) -> str:
-        """Return the name of the schedule, the due time and the attempt."""
-        return f"<Run of {self._client.name!r} due {self.due}, attempt {self.attempt}>"

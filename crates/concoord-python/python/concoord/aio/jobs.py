@@ -7,22 +7,32 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from collections.abc import Coroutine
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from concoord._client.aio import Proxy
-from concoord._concoord import encode
 from concoord._jobs import tasks
 from concoord._jobs.attempt import AsyncJob, Job
+from concoord._jobs.calls import BaseHandle, QueueCalls, State
 from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, Worker, logged
-from concoord.object.storedjob import DONE, FINISHED
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from typing_extensions import Unpack
 
-    from concoord._jobs.tasks import Positional, StartOptions, State, TaskOptions, Ts
+    from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 
@@ -32,51 +42,19 @@ P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
+_Reply = Coroutine[Any, Any, T]
 
-class Handle(Generic[R]):
+
+class Handle(BaseHandle[_Reply[bool]], Generic[R]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
-
-    def __init__(self, jobs: Jobs, id: str) -> None:
-        """Refer to a job. Programs get handles from `Task.start` and `Jobs.handle`."""
-        self.id, self._jobs = id, jobs
 
     async def result(self, timeout: float | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
-        deadline, outcome = tasks.Deadline(self.id, timeout), await self._call("outcome")
-        while outcome[0] not in FINISHED:
-            outcome = await self._call("wait", deadline.remaining(outcome[0]))
-        if outcome[0] == DONE and outcome[1] is None:  # too large for all that have waited
-            outcome = await self._call("outcome")
-        result: R = tasks.result_of(self.id, *outcome)
-        return result
+        return cast("R", await self._result(timeout))
 
     async def status(self) -> State:
         """Return the state of the job."""
-        state: State = (await self._call("outcome"))[0]
-        return state
-
-    def signal(self, name: str, value: object = None) -> Coroutine[Any, Any, bool]:
-        """Send a value to `job.wait_for(name)`, now or later. Return False if it comes too late."""
-        return self._call("signal", name, encoded=encode(value))
-
-    def cancel(self) -> Coroutine[Any, Any, bool]:
-        """Cancel the job. A running task ends at its next step. Return False if it has finished."""
-        return self._call("cancel")
-
-    def retry(self) -> Coroutine[Any, Any, bool]:
-        """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
-        return self._call("retry")
-
-    def delete(self) -> Coroutine[Any, Any, bool]:
-        """Delete a job that is done, dead or cancelled. Return False for any other."""
-        return self._call("delete")
-
-    def _call(self, method: str, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._jobs._ask(method, self.id, *args, **kwargs)  # noqa: SLF001 - of this module
-
-    def __repr__(self) -> str:
-        """Return the id and the queue."""
-        return f"<Handle {self.id!r} of {self._jobs!r}>"
+        return cast("State", (await self._outcome())[0])
 
 
 class Task(tasks.BaseTask, Generic[P, R]):
@@ -127,7 +105,11 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[Concatenate[Job, P], R], /) -> Task[P, R]: ...
 
 
-class Jobs(Proxy, tasks.Registry):
+class Jobs(
+    Proxy,
+    tasks.Registry,
+    QueueCalls[_Reply[dict[str, Any]], _Reply[dict[str, Any] | None], _Reply[None]],
+):
     """`concoord.proxy.jobs.Jobs` for asyncio: `handle = await invoice.start("bob")`."""
 
     _class = JOBS
@@ -166,28 +148,6 @@ class Jobs(Proxy, tasks.Registry):
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    def find(
-        self,
-        state: State | None = None,
-        task: str | None = None,
-        after: str | None = None,
-        limit: int = 100,
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
-        """Return a page of `jobs`. Unless its `next` is None, pass that as `after` for more."""
-        return self._ask("find", state, task, after, limit)
-
-    def show(self, id: str) -> Coroutine[Any, Any, dict[str, Any] | None]:
-        """Return a job with its steps and attempts, or None if there is none."""
-        return self._ask("show", id)
-
-    def counts(self) -> Coroutine[Any, Any, dict[str, Any]]:
-        """Return the numbers of jobs by state and by task, and of all that have ever ended."""
-        return self._ask("counts")
-
-    def keep_finished(self, seconds: float) -> Coroutine[Any, Any, None]:
-        """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
-        return self._ask("keep_finished", seconds)
-
     async def run_forever(self, concurrency: int = CONCURRENCY) -> None:
         """Run so many jobs at once in this event loop. A cancellation hands them back."""
         await Worker(self, concurrency).run()
@@ -203,7 +163,3 @@ class Jobs(Proxy, tasks.Registry):
             worker.stop()
             await asyncio.wait([running])
         running.result()
-
-    def _ask(self, method: str, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        reply: Coroutine[Any, Any, Any] = self._call(method, *args, **kwargs)
-        return reply

@@ -5,15 +5,26 @@
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    cast,
+    overload,
+)
 
+from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
-from concoord._concoord import Client, encode
+from concoord._concoord import Client
 from concoord._jobs import tasks
 from concoord._jobs.attempt import AsyncJob, Job
+from concoord._jobs.calls import BaseHandle, QueueCalls, State
 from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, in_thread, run_until_signal
-from concoord.object.storedjob import DONE, FINISHED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -21,7 +32,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
-    from concoord._jobs.tasks import Positional, StartOptions, State, TaskOptions, Ts
+    from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 
@@ -32,54 +43,16 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 
-class Handle(Generic[R]):
+class Handle(BaseHandle[bool], Generic[R]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
-
-    def __init__(self, jobs: Jobs, id: str) -> None:
-        """Refer to a job. Programs get handles from `Task.start` and `Jobs.handle`."""
-        self.id, self._jobs = id, jobs
 
     def result(self, timeout: float | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
-        deadline, outcome = tasks.Deadline(self.id, timeout), self._call("outcome")
-        while outcome[0] not in FINISHED:
-            outcome = self._call("wait", deadline.remaining(outcome[0]))
-        if outcome[0] == DONE and outcome[1] is None:  # too large for all that have waited
-            outcome = self._call("outcome")
-        result: R = tasks.result_of(self.id, *outcome)
-        return result
+        return cast("R", finish(self._result(timeout)))
 
     def status(self) -> State:
         """Return the state of the job."""
-        state: State = self._call("outcome")[0]
-        return state
-
-    def signal(self, name: str, value: object = None) -> bool:
-        """Send a value to `job.wait_for(name)`, now or later. Return False if it comes too late."""
-        return self._change("signal", name, encoded=encode(value))
-
-    def cancel(self) -> bool:
-        """Cancel the job. A running task ends at its next step. Return False if it has finished."""
-        return self._change("cancel")
-
-    def retry(self) -> bool:
-        """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
-        return self._change("retry")
-
-    def delete(self) -> bool:
-        """Delete a job that is done, dead or cancelled. Return False for any other."""
-        return self._change("delete")
-
-    def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        return self._jobs._call(method, self.id, *args, **kwargs)  # noqa: SLF001 - of this module
-
-    def _change(self, method: str, *args: Any, **kwargs: Any) -> bool:
-        has_changed: bool = self._call(method, *args, **kwargs)
-        return has_changed
-
-    def __repr__(self) -> str:
-        """Return the id and the queue."""
-        return f"<Handle {self.id!r} of {self._jobs!r}>"
+        return cast("State", finish(self._outcome())[0])
 
 
 class Task(tasks.BaseTask, Generic[P, R]):
@@ -135,7 +108,7 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[Concatenate[Job, P], R], /) -> Task[P, R]: ...
 
 
-class Jobs(Proxy, tasks.Registry):
+class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | None, None]):
     """A queue of jobs that outlive their workers.
 
     >>> jobs = Jobs("127.0.0.1:14000", name="billing")
@@ -195,31 +168,6 @@ class Jobs(Proxy, tasks.Registry):
     def handle(self, id: str) -> Handle[Any]:
         """Return the handle of a job, without a call."""
         return Handle(self, id)
-
-    def find(
-        self,
-        state: State | None = None,
-        task: str | None = None,
-        after: str | None = None,
-        limit: int = 100,
-    ) -> dict[str, Any]:
-        """Return a page of `jobs`. Unless its `next` is None, pass that as `after` for more."""
-        page: dict[str, Any] = self._call("find", state, task, after, limit)
-        return page
-
-    def show(self, id: str) -> dict[str, Any] | None:
-        """Return a job with its steps and attempts, or None if there is none."""
-        job: dict[str, Any] | None = self._call("show", id)
-        return job
-
-    def counts(self) -> dict[str, Any]:
-        """Return the numbers of jobs by state and by task, and of all that have ever ended."""
-        counts: dict[str, Any] = self._call("counts")
-        return counts
-
-    def keep_finished(self, seconds: float) -> None:
-        """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
-        self._call("keep_finished", seconds)
 
     def run_forever(self, concurrency: int = CONCURRENCY) -> None:
         """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.

@@ -6,30 +6,28 @@ import functools
 import inspect
 import time
 from concurrent.futures import wait
-from typing import TYPE_CHECKING, Any, NoReturn, overload
+from typing import TYPE_CHECKING, Any, overload
 
+from concoord._client.blocking import finish
 from concoord._client.existence import remove
 from concoord._client.proxy import Proxy
 from concoord._schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
-    NOT_GUARDED,
-    BaseRun,
     NotAwaitedError,
     ScheduleCalls,
-    finish,
 )
-from concoord._schedules.rules import Rule, StoredRule, read_rule, stored_task
+from concoord._schedules.proxies import BaseRun, BaseSchedule
+from concoord._schedules.rules import Rule, StoredRule, read_rule
 
 if TYPE_CHECKING:
     import datetime
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Coroutine, Iterator
 
     from typing_extensions import Self
 
     from concoord._client.session import Session
     from concoord._concoord import Client
-    from concoord._jobs.tasks import BaseTask
     from concoord._schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
@@ -37,7 +35,7 @@ __all__ = ["Rule", "Run", "Schedule"]
 _NOT_AWAITED = "run_forever does not await its job: use concoord.aio.schedule.Schedule"
 
 
-class Schedule(Proxy):
+class Schedule(BaseSchedule[None], Proxy):
     """A job that runs at certain times, on one of any number of clients.
 
     >>> report = Schedule("127.0.0.1:14000", name="report", cron="0 3 * * *")
@@ -81,32 +79,8 @@ class Schedule(Proxy):
         """
         rule = StoredRule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
-        self._calls = _BlockingCalls(self._client)
-        if rule is not None:
-            finish(self._calls.set_rule(rule, replace=replace))
-
-    def set_rule(
-        self,
-        *,
-        every: float | datetime.timedelta | None = None,
-        cron: str | None = None,
-        timezone: str = "UTC",
-        catch_up: CatchUp = True,
-        replace: bool = True,
-        task: BaseTask | None = None,
-        args: Sequence[Any] = (),
-        kwargs: Mapping[str, Any] | None = None,
-        priority: int = 0,
-        key: str | None = None,
-    ) -> None:
-        """Set the rule, as the constructor does. Due times that have come still get their runs.
-
-        With a `task` of `Jobs`, the cluster itself starts one job for each due time, as
-        `task.start(*args, **kwargs, priority=priority, key=key)` would. No proxy needs to be open.
-        """
-        rule = StoredRule.required(every, cron, timezone, catch_up=catch_up)
-        job = stored_task(self._client.name, task, args, kwargs, priority=priority, key=key)
-        finish(self._calls.set_rule(rule, job, replace=replace))
+        self._calls = _BlockingCalls(self._client, rule, replace=replace)
+        finish(self._calls.set_first_rule())
 
     def rule(self) -> Rule | None:
         """Return the rule that the schedule has in the cluster, or None."""
@@ -118,14 +92,6 @@ class Schedule(Proxy):
         for name in session.objects(cls, prefix, after):
             if rule := read_rule(name, session._client.object(cls, name).call("status")):  # noqa: SLF001 - of this package
                 yield rule
-
-    def pause(self) -> None:
-        """Start no run until `resume`. A run that has begun continues."""
-        finish(self._calls.pause())
-
-    def resume(self) -> None:
-        """Continue after `pause`. Due times within the pause get no run."""
-        finish(self._calls.resume())
 
     def delete(self) -> bool:
         """Remove the schedule, and return whether it existed. This ends each `run_forever`."""
@@ -172,16 +138,12 @@ class Schedule(Proxy):
         rule = self.rule()
         return None if rule is None else rule.next_due
 
-    def guarded_by(self, holder: Proxy, token: int | None = None) -> NoReturn:
-        """Raise `TypeError`. After a lost lock, the guard would refuse `complete` and `release`."""
-        raise TypeError(NOT_GUARDED)
-
     def _return_session(self) -> None:
         super()._return_session()
         wait(self._calls.give_back(self._client), CLOSE_SECONDS)
 
 
-class Run(BaseRun):
+class Run(BaseRun[None]):
     """One attempt at a due time.
 
     The end of a `with` block completes the run. If the block raises an exception, the run is
@@ -191,18 +153,6 @@ class Run(BaseRun):
     def __init__(self, schedule: Schedule, reply: dict[str, Any], request_id: int = -1) -> None:
         """Decode the reply of the replicas. Programs get runs from `Schedule.take`."""
         super().__init__(schedule._calls, reply, request_id)  # noqa: SLF001 - of this module
-
-    def complete(self) -> None:
-        """Record that the job is done. The schedule continues with its next due time.
-
-        Raise `LockLost` if this client no longer holds the run. Another client then repeats the due
-        time. After other errors, the proxy continues to send the completion in the background.
-        """
-        finish(self._complete())
-
-    def release(self, delay: float = 0) -> None:
-        """Repeat the due time after `delay` seconds. Raise `LockLost` as `complete` does."""
-        finish(self._release(delay))
 
     def __enter__(self) -> Self:
         """Return the run."""
@@ -216,14 +166,17 @@ class Run(BaseRun):
             self._abandon()
 
 
-class _BlockingCalls(ScheduleCalls):
+class _BlockingCalls(ScheduleCalls[None]):
+    def end(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        finish(coroutine)
+
     async def call(self, client: Client, method: str, /, *args: Any, **kwargs: Any) -> Any:
         return client.call(method, *args, **kwargs)
 
     async def _sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
-    async def _run_job(self, job: Callable[[Any], object], run: BaseRun, _: float | None) -> None:
+    async def _run_job(self, job: Callable[[Any], object], run: Any, _: float | None) -> None:
         if inspect.iscoroutine(result := job(run)):
             result.close()
             raise NotAwaitedError(_NOT_AWAITED)
