@@ -275,7 +275,7 @@ def take(queue, **policy):
 class Shop:
     @concoord.atomic
     def order(self, item, is_refused):
-        started = concoord.start_job("q", "task", item, id=item, express=True)
+        started = concoord.start_job("q", "task", item, id=item, delay="1m", express=True)
         if is_refused:
             raise LookupError(item)
         return started

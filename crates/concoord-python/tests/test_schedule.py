@@ -313,7 +313,7 @@ def test_invalid_calls_change_nothing(cluster, connect):
         ({"cron": "* * * * *", "timezone": "Berlin"}, "unknown time zone"),
         ({"catch_up": False}, "give every or cron"),
         ({"every": 1, "catch_up": "last"}, "catch_up must be True, False or 'latest'"),
-        ({"every": "60"}, "every must be a number of seconds or a timedelta"),
+        ({"every": "hourly"}, "every must be a number of seconds, a timedelta, or text"),
         ({"every": 1, "timezone": ZoneInfo("UTC")}, "timezone must be a name"),
         ({"every": 1, "timezone": None}, "timezone must be a name"),
     ],

@@ -155,6 +155,35 @@ def test_jobs_of_a_rule_stop_piling_up_until_a_worker_takes_them(cluster, jobs, 
     assert len(started(jobs, schedule, due + 102 * HOUR)) == 102
 
 
+@pytest.mark.parametrize("hour", ["1h", "0.5h30m", HOUR, "3600"])
+def test_all_durations_of_jobs_and_schedules_take_units(cluster, jobs, schedule, hour):
+    def seconds_ahead(handle, state: str) -> int:
+        until(lambda: handle.status() == state)
+        shown = jobs.show(handle.id)
+        return round(shown["due"] - shown["changed"])
+
+    @jobs.task(backoff=hour, max_backoff=hour, time_limit=hour)
+    def rest(job, method):
+        return getattr(job, method)("rest", hour) if method else 7
+
+    assert (rest.policy.backoff, rest.policy.max_backoff, rest.policy.time_limit) == (3600,) * 3
+    jobs.keep_finished(hour)
+    with jobs.worker():
+        assert (done := rest.start(None)).result(hour) == 7
+        assert seconds_ahead(done, "done") == 3600
+        assert seconds_ahead(rest.start(None, delay=hour), "sleeping") == 3600
+        assert seconds_ahead(rest.start("sleep"), "sleeping") == 3600
+        assert seconds_ahead(rest.start("wait_for"), "waiting") == 3600
+    schedule.set_rule(every=hour)
+    assert (schedule.rule().every, schedule.take("1ms")) == (HOUR, None)
+    cluster.advance(hours=1)
+    schedule.take(hour, time_limit=hour).release(hour)
+    assert schedule.take(0) is None
+    cluster.advance(hours=1)
+    with Schedule(session=jobs.session, name="report") as other:
+        other.run_forever(lambda _: other.close(), retry_delay=hour, time_limit=hour)
+
+
 def test_waiting_take_ends_when_the_rule_gets_a_task(jobs, schedule):
     schedule.set_rule(every=HOUR)
     with ThreadPoolExecutor(1) as pool:

@@ -18,7 +18,7 @@ async def fetch(url: str) -> bytes:
     return url.encode()
 
 
-@jobs.task(max_attempts=5)
+@jobs.task(max_attempts=5, backoff="10s")
 def invoice(job: Job, customer: str, copies: int = 1) -> str:
     assert_type(job.step("charge", charge, customer), int)
     job.step("charge", charge, copies)  # arg-type ArgumentType
@@ -42,7 +42,8 @@ def with_threads() -> None:
     assert_type(invoice.start(customer="bob", copies=2).result(), str)
     assert_type(invoice.start("bob", 2, id="17", delay=1, priority=2, key="k").result(), str)
     assert_type(invoice.start("bob", id="17").result(), str)
-    assert_type(invoice.handle("17").result(), str)
+    assert_type(invoice.handle("17").result("1m"), str)
+    assert_type(invoice.handle("17").cancel(), bool)
     assert_type(unannotated.start(id="17").result(), int)
     assert_type(invoice.start_with(id="17")("bob", copies=2), Handle[str])
     invoice.start_with(id="17")("bob", copies="2")  # arg-type ArgumentType
@@ -57,4 +58,6 @@ async def with_asyncio() -> None:
     handle = await crawl.start("url", id="17")
     assert_type(await handle.result(), bytes)
     assert_type(await crawl.start_with(delay=1)(url="url"), aio.Handle[bytes])
+    assert_type(await handle.retry(), bool)
+    assert_type(await awaited.show("17"), "dict[str, Any] | None")
     handle.cancel()  # unused-coroutine UnusedCoroutine

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 from concoord._block import outside_of_block
 from concoord._client import loop_calls
 from concoord._concoord import decode, encode
+from concoord._duration import Duration, to_seconds
 from concoord.exception import (
     CallCancelledError,
     CallTimeoutError,
@@ -187,16 +188,16 @@ class Job(BaseJob):
         is_stored = self._call(*self._step_call(name, result, started))
         return cast("T", self._after_step(name, is_stored))
 
-    def sleep(self, name: str, /, seconds: float = 0, **units: float) -> None:
+    def sleep(self, name: str, /, seconds: Duration = 0, **units: float) -> None:
         """Continue after this time, on any worker. `units` are those of `timedelta`."""
-        seconds = _seconds(seconds, units)
+        seconds = _seconds("seconds", seconds, units)
         if not self._begin(name, "sleep"):
             self._after_suspend(name, self._call("suspend", name, False, seconds))
 
-    def wait_for(self, name: str, /, timeout: float | None = None, **units: float) -> Any:
+    def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
         """Return the value of the signal `name`, once it is there. This occupies no worker.
 
-        Raise `TimeoutError` after `timeout` seconds, or after the `units` of `timedelta`.
+        Raise `TimeoutError` after `timeout`, or after the `units` of `timedelta`.
         """
         timeout = _timeout(timeout, units)
         if not self._begin(name, "signal"):
@@ -234,13 +235,13 @@ class AsyncJob(BaseJob):
         is_stored = await self._await_call(*self._step_call(name, result, started))
         return self._after_step(name, is_stored)
 
-    async def sleep(self, name: str, /, seconds: float = 0, **units: float) -> None:
+    async def sleep(self, name: str, /, seconds: Duration = 0, **units: float) -> None:
         """Continue after this time, on any worker. `units` are those of `timedelta`."""
-        seconds = _seconds(seconds, units)
+        seconds = _seconds("seconds", seconds, units)
         if not self._begin(name, "sleep"):
             self._after_suspend(name, await self._await_call("suspend", name, False, seconds))
 
-    async def wait_for(self, name: str, /, timeout: float | None = None, **units: float) -> Any:
+    async def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
         """Return the value of the signal `name`, as `Job.wait_for` does."""
         timeout = _timeout(timeout, units)
         if not self._begin(name, "signal"):
@@ -260,14 +261,14 @@ def encoded_result(what: str, value: Any) -> bytes:
     return encoded
 
 
-def _seconds(seconds: float, units: dict[str, float]) -> float:
+def _seconds(name: str, duration: Duration, units: dict[str, float]) -> float:
     """Return the length of a wait. One that ends in the past ends at once."""
-    total = max(0, datetime.timedelta(seconds=seconds, **units).total_seconds())
-    check_number("the seconds of a wait", total)
+    total = max(0, to_seconds(name, duration) + datetime.timedelta(**units).total_seconds())
+    check_number(name, total)
     return total
 
 
-def _timeout(timeout: float | None, units: dict[str, float]) -> float | None:
+def _timeout(timeout: Duration | None, units: dict[str, float]) -> float | None:
     if timeout is None and not units:
         return None
-    return _seconds((timeout or 0) + units.pop("seconds", 0), units)
+    return _seconds("timeout", 0 if timeout is None else timeout, units)

@@ -13,6 +13,7 @@ import time
 from typing import Any, Generic, Literal, TypeVar, cast
 
 from concoord._concoord import decode, encode
+from concoord._duration import Duration, to_seconds
 from concoord.exception import JobCancelledError, JobFailedError
 from concoord.object.jobs import WAIT_SECONDS_MAX
 from concoord.object.storedjob import CANCELLED, DEAD, DONE, FINISHED
@@ -48,9 +49,9 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         """Return the numbers of jobs by state and by task, and of all that have ever ended."""
         return cast("Data", self._call("counts"))
 
-    def keep_finished(self, seconds: float) -> Nothing:
+    def keep_finished(self, seconds: Duration) -> Nothing:
         """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
-        return cast("Nothing", self._call("keep_finished", seconds))
+        return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
 
 class BaseHandle(Generic[Changed]):
@@ -84,13 +85,14 @@ class BaseHandle(Generic[Changed]):
         reply = self._call(method, *args)
         return await reply if inspect.isawaitable(reply) else reply
 
-    async def _result(self, timeout: float | None) -> Any:
-        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    async def _result(self, timeout: Duration | None) -> Any:
+        timeout = math.inf if timeout is None else to_seconds("timeout", timeout)
+        deadline = time.monotonic() + timeout
         state, result, error = await self._outcome()
         while state not in FINISHED:
             seconds = min(deadline - time.monotonic(), WAIT_SECONDS_MAX)
             if seconds <= 0:
-                message = f"the job {self.id!r} is still {state} after {timeout} s"
+                message = f"the job {self.id!r} is still {state} after {timeout:g} s"
                 raise TimeoutError(message)
             state, result, error = await self._outcome("wait", seconds)
         if state == DONE and result is None:  # too large for all that have waited

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from concoord._concoord import encode
+from concoord._duration import Duration, to_seconds
 from concoord._host.other_objects import get, hosted_class
 
 JOBS = "concoord.object.jobs.Jobs"
@@ -16,7 +17,7 @@ def start_job(
     /,
     *args: Any,
     id: str | None = None,  # noqa: A002 - the name that users expect
-    delay: float = 0,
+    delay: Duration = 0,
     priority: int = 0,
     key: str | None = None,
     per_key: int = 1,
@@ -28,7 +29,7 @@ def start_job(
     this `key` may run at once. The other options are those of `Task.start`.
     """
     jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
-    encoded = encode((args, kwargs))
+    encoded, delay = encode((args, kwargs)), to_seconds("delay", delay)
     started: str = jobs.start(
         task, id=id, delay=delay, priority=priority, key=key, per_key=per_key, encoded=encoded
     )

@@ -9,6 +9,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
 from concoord._concoord import encode
+from concoord._duration import Duration, to_seconds
 from concoord.object.jobs import COUNT_MAX, check_concurrency
 from concoord.object.storedjob import check_name, check_number, check_policy
 
@@ -33,9 +34,9 @@ class TaskOptions(TypedDict, total=False):
 
     name: str
     max_attempts: int
-    backoff: float
-    max_backoff: float
-    time_limit: float | None
+    backoff: Duration
+    max_backoff: Duration
+    time_limit: Duration | None
     concurrency: int | None
     per_key: int
 
@@ -44,7 +45,7 @@ class StartOptions(TypedDict, total=False):
     """The options of `Task.start`."""
 
     id: str | None
-    delay: float
+    delay: Duration
     priority: int
     key: str | None
 
@@ -75,6 +76,9 @@ class BaseTask:
         self.function = function
         self.name: str = function.__name__ if name is None else name
         self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
+        for option in "backoff", "max_backoff", "time_limit":
+            if policy.get(option) is not None:
+                policy[option] = to_seconds(option, policy[option])
         self.per_key, self.policy = per_key, Policy(**policy)
         self._jobs: Any = jobs
         self._parameters = inspect.signature(function)
@@ -140,4 +144,7 @@ def start_arguments(
         raise TypeError(message)
     given = options.get("id")
     encoded = encode((args, kwargs or {}))
-    return {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
+    arguments = {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
+    if "delay" in options:
+        arguments["delay"] = to_seconds("delay", options["delay"])
+    return arguments

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from concoord._client.background import NO_REPLY, send_in_background
 from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs.start import JOBS
-from concoord._schedules.rules import Rule, StoredRule, read_rule
+from concoord._schedules.rules import Rule, StoredRule, read_rule, wait_seconds
 from concoord.exception import (
     AccessDeniedError,
     ClosedError,
@@ -27,13 +27,14 @@ from concoord.exception import (
     QuotaError,
     SessionExpiredError,
 )
-from concoord.object.schedule import TIME_MAX_MS, check_seconds, no_runs_error
+from concoord.object.schedule import TIME_MAX_MS, no_runs_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from concurrent.futures import Future
 
     from concoord._concoord import Client
+    from concoord._duration import Duration
     from concoord._schedules.proxies import BaseRun
 
 Nothing = TypeVar("Nothing")
@@ -188,14 +189,14 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
     async def take(
         self,
         new_run: Callable[[dict[str, Any], int], R],
-        timeout: float | None,
-        time_limit: float | None,
+        timeout: Duration | None,
+        time_limit: Duration | None,
         *,
         ends_at_removal: bool = False,
     ) -> R | None:
         """Wait for a due time. `new_run` gets the reply and the id of its request."""
-        if time_limit is not None:
-            check_seconds("time_limit", time_limit)
+        timeout = None if timeout is None else wait_seconds("timeout", timeout)
+        time_limit = None if time_limit is None else wait_seconds("time_limit", time_limit)
         start, remaining = time.monotonic(), timeout
         while True:
             status = await self._status()
@@ -264,18 +265,19 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         self,
         new_run: Callable[[dict[str, Any], int], R],
         job: Callable[[R], object],
-        limits: tuple[int, float, float | None],
+        limits: tuple[int, Duration, Duration | None],
     ) -> None:
         """Run the job for each due time, until the proxy is closed."""
         max_failures, retry_delay, time_limit = limits
         if not isinstance(max_failures, int) or max_failures < 1:
             message = f"max_failures must be a positive int, not {max_failures!r}"
             raise ValueError(message)
-        check_seconds("retry_delay", retry_delay)
+        retry_delay = wait_seconds("retry_delay", retry_delay)
+        time_limit = None if time_limit is None else wait_seconds("time_limit", time_limit)
         while True:
             try:
                 if run := await self.take(new_run, None, time_limit, ends_at_removal=True):
-                    await self._attempt(job, run, limits)
+                    await self._attempt(job, run, (max_failures, retry_delay, time_limit))
             except ClosedError:
                 return
             except LockLost as error:

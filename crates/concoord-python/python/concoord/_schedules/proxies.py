@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from concoord._client.background import send_in_background
 from concoord._schedules.calls import Nothing, ScheduleCalls
-from concoord._schedules.rules import CatchUp, StoredRule, stored_task
+from concoord._schedules.rules import CatchUp, StoredRule, stored_task, wait_seconds
 from concoord.exception import LockLost, SessionExpiredError
-from concoord.object.schedule import check_seconds
 
 if TYPE_CHECKING:
     import datetime
     from collections.abc import Mapping, Sequence
 
+    from concoord._duration import Duration
     from concoord._jobs.tasks import BaseTask
 
 
@@ -31,7 +31,7 @@ class BaseSchedule(Generic[Nothing]):
     def set_rule(
         self,
         *,
-        every: float | datetime.timedelta | None = None,
+        every: Duration | None = None,
         cron: str | None = None,
         timezone: str = "UTC",
         catch_up: CatchUp = True,
@@ -100,16 +100,15 @@ class BaseRun(Generic[Nothing]):
         """
         return self._calls.end(self._complete())
 
-    def release(self, delay: float = 0) -> Nothing:
-        """Repeat the due time after `delay` seconds. Raise `LockLost` as `complete` does."""
+    def release(self, delay: Duration = 0) -> Nothing:
+        """Repeat the due time after `delay`. Raise `LockLost` as `complete` does."""
         return self._calls.end(self._release(delay))
 
     async def _complete(self) -> None:
         await self._end("complete", self._next_due_ms)
 
-    async def _release(self, delay: float) -> None:
-        check_seconds("delay", delay)
-        await self._end("release", delay)
+    async def _release(self, delay: Duration) -> None:
+        await self._end("release", wait_seconds("delay", delay))
 
     def _abandon(self) -> None:
         """Release the run without waiting, so that an exception of its block is not delayed."""

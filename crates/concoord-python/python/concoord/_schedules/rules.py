@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
-import decimal
 import inspect
-import numbers
 import time
 import zoneinfo
 from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._client import cron as _cron
 from concoord._concoord import decode, encode
+from concoord._duration import Duration, to_seconds
 from concoord.object import _timetable
-from concoord.object.schedule import job_id
+from concoord.object.schedule import check_seconds, job_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -44,7 +43,7 @@ class StoredRule:
     @classmethod
     def from_arguments(
         cls,
-        every: float | datetime.timedelta | None,
+        every: Duration | None,
         cron: str | None,
         timezone: str,
         *,
@@ -75,7 +74,7 @@ class StoredRule:
     @classmethod
     def required(
         cls,
-        every: float | datetime.timedelta | None,
+        every: Duration | None,
         cron: str | None,
         timezone: str,
         *,
@@ -126,14 +125,18 @@ class StoredRule:
 
 
 def _milliseconds(every: object) -> int:
-    seconds: Any = every.total_seconds() if isinstance(every, datetime.timedelta) else every
-    if not isinstance(seconds, numbers.Real | decimal.Decimal):
-        message = f"every must be a number of seconds or a timedelta, not {every!r}"
-        raise TypeError(message)
-    if not 0.001 <= float(seconds) <= 1e9:
-        message = f"every must be between 0.001 and 1e9 seconds, not {seconds!r}"
+    seconds = to_seconds("every", every)
+    if not 0.001 <= seconds <= 1e9:
+        message = f"every must be between 0.001 and 1e9 seconds, not {every!r}"
         raise ValueError(message)
-    return round(float(seconds) * 1000)
+    return round(seconds * 1000)
+
+
+def wait_seconds(name: str, duration: Duration) -> float:
+    """Return the seconds of an argument that sets a timer of the schedule."""
+    seconds = to_seconds(name, duration)
+    check_seconds(name, seconds)
+    return seconds
 
 
 def stored_task(

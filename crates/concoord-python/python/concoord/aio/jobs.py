@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
@@ -48,7 +49,7 @@ _Reply = Coroutine[Any, Any, T]
 class Handle(BaseHandle[_Reply[bool]], Generic[R]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
 
-    async def result(self, timeout: float | None = None) -> R:
+    async def result(self, timeout: Duration | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
         return cast("R", await self._result(timeout))
 

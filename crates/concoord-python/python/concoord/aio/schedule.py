@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from concoord._client.session import Session
     from concoord._concoord import Client
+    from concoord._duration import Duration
     from concoord._schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
@@ -55,7 +56,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
         name: str = "",
         session: Session | Proxy | None = None,
         *,
-        every: float | datetime.timedelta | None = None,
+        every: Duration | None = None,
         cron: str | None = None,
         timezone: str = "UTC",
         catch_up: CatchUp = True,
@@ -86,13 +87,15 @@ class Schedule(BaseSchedule[_Reply], Proxy):
         return await remove(self)
 
     @overload
-    async def take(self, timeout: None = None, *, time_limit: float | None = None) -> Run: ...
+    async def take(self, timeout: None = None, *, time_limit: Duration | None = None) -> Run: ...
     @overload
-    async def take(self, timeout: float, *, time_limit: float | None = None) -> Run | None: ...
     async def take(
-        self, timeout: float | None = None, *, time_limit: float | None = None
+        self, timeout: Duration, *, time_limit: Duration | None = None
+    ) -> Run | None: ...
+    async def take(
+        self, timeout: Duration | None = None, *, time_limit: Duration | None = None
     ) -> Run | None:
-        """Wait until this task gets a due time. Return None after `timeout` seconds."""
+        """Wait until this task gets a due time. Return None after `timeout`."""
         return await self._calls.take(functools.partial(Run, self._calls), timeout, time_limit)
 
     async def run_forever(
@@ -100,8 +103,8 @@ class Schedule(BaseSchedule[_Reply], Proxy):
         job: Callable[[Run], object],
         *,
         max_failures: int = 3,
-        retry_delay: float = 10,
-        time_limit: float | None = None,
+        retry_delay: Duration = 10,
+        time_limit: Duration | None = None,
     ) -> None:
         """Await `job(run)` for each due time that this task gets, until the proxy is closed.
 

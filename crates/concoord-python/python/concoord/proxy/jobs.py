@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
@@ -46,7 +47,7 @@ T = TypeVar("T")
 class Handle(BaseHandle[bool], Generic[R]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
 
-    def result(self, timeout: float | None = None) -> R:
+    def result(self, timeout: Duration | None = None) -> R:
         """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
         return cast("R", finish(self._result(timeout)))
 
@@ -81,7 +82,7 @@ class Task(tasks.BaseTask, Generic[P, R]):
         """Start a job with these arguments. Four keyword arguments are options instead.
 
         - `id`: if a job with this id exists, no other is started, and the handle refers to it.
-        - `delay`: the job begins after so many seconds.
+        - `delay`: the job begins after this time.
         - `priority`: ready jobs with a greater one run first. The default is 0.
         - `key`: at most `per_key` jobs of the task with this key run at once.
         """
@@ -143,9 +144,9 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
 
         - `name`: by default that of the function. Jobs refer to their task by it.
         - `max_attempts`: after so many exceptions, deaths and time-outs the job is dead. Default 3.
-        - `backoff`, `max_backoff`: the seconds before the second attempt, which then double up to
-          the limit. Each wait is a random part of that, at least half. Defaults 1 and 3600.
-        - `time_limit`: the seconds for which the job may stay on a worker.
+        - `backoff`, `max_backoff`: the time before the second attempt, which then doubles up to
+          the limit. Each wait is a random part of that, at least half. Defaults 1 s and 1 h.
+        - `time_limit`: how long the job may stay on a worker.
         - `concurrency`: how many jobs of the task may run at once, on all workers together.
         - `per_key`: the same for its jobs with one `key`. Default 1.
         """

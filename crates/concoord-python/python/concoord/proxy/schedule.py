@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from concoord._client.session import Session
     from concoord._concoord import Client
+    from concoord._duration import Duration
     from concoord._schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
@@ -58,7 +59,7 @@ class Schedule(BaseSchedule[None], Proxy):
         name: str = "",
         session: Session | None = None,
         *,
-        every: float | datetime.timedelta | None = None,
+        every: Duration | None = None,
         cron: str | None = None,
         timezone: str = "UTC",
         catch_up: CatchUp = True,
@@ -66,8 +67,8 @@ class Schedule(BaseSchedule[None], Proxy):
     ) -> None:
         """Connect to the replicas, as `Proxy` does, and set the rule of the schedule.
 
-        - `every`: an interval, as seconds or a `timedelta`. The due times are its multiples since
-          1970, so `every=3600` is due at each full hour of UTC.
+        - `every`: an interval, such as `"15m"`. The due times are its multiples since 1970, so
+          `every="1h"` is due at each full hour of UTC.
         - `cron`: an expression such as `"30 3 * * MON-FRI"` or `"@daily"`. With six fields, the
           first is the second. It needs the package `cronsim`.
         - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
@@ -98,13 +99,15 @@ class Schedule(BaseSchedule[None], Proxy):
         return remove(self)
 
     @overload
-    def take(self, timeout: None = None, *, time_limit: float | None = None) -> Run: ...
+    def take(self, timeout: None = None, *, time_limit: Duration | None = None) -> Run: ...
     @overload
-    def take(self, timeout: float, *, time_limit: float | None = None) -> Run | None: ...
-    def take(self, timeout: float | None = None, *, time_limit: float | None = None) -> Run | None:
-        """Wait until this thread gets a due time. Return None after `timeout` seconds.
+    def take(self, timeout: Duration, *, time_limit: Duration | None = None) -> Run | None: ...
+    def take(
+        self, timeout: Duration | None = None, *, time_limit: Duration | None = None
+    ) -> Run | None:
+        """Wait until this thread gets a due time. Return None after `timeout`.
 
-        Waiting callers get due times in turn. A run that has not ended after `time_limit` seconds
+        Waiting callers get due times in turn. A run that has not ended after `time_limit`
         is lost, and its due time is assigned again.
         """
         return finish(self._calls.take(functools.partial(Run, self), timeout, time_limit))
@@ -114,13 +117,13 @@ class Schedule(BaseSchedule[None], Proxy):
         job: Callable[[Run], object],
         *,
         max_failures: int = 3,
-        retry_delay: float = 10,
-        time_limit: float | None = None,
+        retry_delay: Duration = 10,
+        time_limit: Duration | None = None,
     ) -> None:
         """Call `job(run)` for each due time that this thread gets, until the proxy is closed.
 
-        If `job` raises an exception, the due time is assigned again after `retry_delay` seconds. If
-        its process dies, or it takes more than `time_limit` seconds, that happens at once. After
+        If `job` raises an exception, the due time is assigned again after `retry_delay`. If
+        its process dies, or it takes more than `time_limit`, that happens at once. After
         `max_failures` such attempts, the schedule continues with the next due time instead. But if
         the last of them has died or taken too long, there is one more.
 
