@@ -295,6 +295,7 @@ def test_large_result_is_read_by_each_of_several_clients(cluster, jobs):
         async with AsyncJobs(cluster.address, name=jobs._client.name) as other:
             return await other.handle(handle.id).result(30)
 
+    jobs.keep_finished(0)
     handle = jobs.task(name="large")(lambda job: bytes(1_500_000)).start()
     with ThreadPoolExecutor(3) as pool:
         results = pool.submit(handle.result, 30), pool.submit(asyncio.run, awaited())
@@ -446,7 +447,7 @@ def test_further_signals_do_not_end_the_hand_back(jobs, monkeypatch):
     assert outcomes(jobs, handle) == ["handed_back"]
 
 
-@pytest.mark.parametrize("error", [QuotaError, asyncio.TimeoutError])
+@pytest.mark.parametrize("error", [QuotaError, AccessDeniedError, asyncio.TimeoutError])
 def test_failed_hand_back_is_repeated_while_the_proxy_is_open(jobs, monkeypatch, caplog, error):
     call = worker_module.call
 

@@ -195,6 +195,32 @@ def test_waiting_take_ends_when_the_rule_gets_a_task(jobs, schedule):
             with pytest.raises(RuntimeError, match="starts jobs"):
                 take()
     assert schedule.text().endswith("0 waiting")
+    assert "cancel" not in [record.method for record in concoord.history(schedule, limit=10)]
+
+
+def test_rule_is_set_although_the_session_of_its_permit_has_ended(jobs, schedule, monkeypatch):
+    async def lose_first_permit(client, method, *args, **kwargs):
+        if method == "permit_rule" and not lost:
+            return lost.append(method)
+        return await call(client, method, *args, **kwargs)
+
+    call, lost = schedule._calls.call, []
+    monkeypatch.setattr(schedule._calls, "call", lose_first_permit)
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+    assert (lost, schedule.rule().task) == (["permit_rule"], "report")
+
+
+def test_job_of_asyncio_runs_in_the_task_of_run_forever(cluster, schedule):
+    async def main():
+        async def job(_):
+            tasks.append(asyncio.current_task())
+            await awaited.close()
+
+        awaited, tasks = AwaitedSchedule(cluster.address, name="report", every="10ms"), []
+        await awaited.run_forever(job)
+        assert tasks == [asyncio.current_task()]
+
+    asyncio.run(main())
 
 
 def test_job_that_cant_be_started_is_reported_and_tried_again(cluster, jobs, schedule):

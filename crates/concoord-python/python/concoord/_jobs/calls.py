@@ -95,8 +95,8 @@ class BaseHandle(Generic[Changed]):
                 message = f"the job {self.id!r} is still {state} after {timeout:g} s"
                 raise TimeoutError(message)
             state, result, error = await self._outcome("wait", seconds)
-        if state == DONE and result is None:  # too large for all that have waited
-            state, result, error = await self._outcome()
+            if state == DONE and result is None:  # too large for all that have waited
+                state, result, error = await self._outcome()
         if state == DEAD:
             message = f"the job {self.id!r} is dead: {error}"
             raise JobFailedError(message)

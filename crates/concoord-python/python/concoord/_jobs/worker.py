@@ -82,18 +82,20 @@ class Worker:
             for each in (taking, *self._running):
                 each.cancel()
             self._threads.close()
-            await asyncio.wait([taking])
-            await self._hand_back()
+            await self._hand_back(taking)
 
-    async def _hand_back(self) -> None:
+    async def _hand_back(self, taking: asyncio.Task[None]) -> None:
         try:
+            await asyncio.wait([taking])
             await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS)
-        except (*PASSING, asyncio.TimeoutError) as error:
+        except ClosedError:
+            pass
+        except (ConcoordError, asyncio.TimeoutError, asyncio.CancelledError) as error:
             # The session may outlive this worker, and would then hold its jobs.
             log.warning("the worker of %r will hand back later: %r", self._client.name, error)
             send_in_background(self._client, "hand_back", self._name)
-        except ConcoordError as error:
-            log.info("the worker of %r can't hand back: %s", self._client.name, error)
+            if isinstance(error, asyncio.CancelledError):
+                raise
 
     async def _take_forever(self) -> None:
         policies = {name: vars(task.policy) for name, task in self._tasks.items()}

@@ -9,6 +9,7 @@ The cluster may store the class of release 2.0, which has fewer methods. Its sta
 from __future__ import annotations
 
 import abc
+import contextlib
 import logging
 import os
 import secrets
@@ -120,20 +121,32 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         status = await self.call(self.client, "status")
         if task is not None:
             self._require("paused" in status, "a rule with a task")
-            await self.call(self.client.object(_Queue, task["queue"]), "permit_rule")
-        # Repeat if the schedule has changed between these calls.
+        # Repeat if the schedule has changed between the calls.
         while replace or status["rule"] is None:
             now_ms = await self.call(self.client, "now")
+            arguments = vars(rule), rule.after(now_ms)
             new: dict[str, Any] = {"replace": replace} if "paused" in status else {}
-            if task is not None:
-                earlier = await self._earlier_timetables(status)
-                new.update(task=task, timetable=rule.timetable(now_ms), earlier=earlier)
-            if await self.call(self.client, "define", vars(rule), rule.after(now_ms), **new):
+            if task is None:
+                is_defined = await self.call(self.client, "define", *arguments, **new)
+            else:
+                new["earlier"] = await self._earlier_timetables(status)
+                is_defined = await self._define_task(arguments, task, rule.timetable(now_ms), new)
+            if is_defined:
                 if status["rule"] not in (None, vars(rule)):
                     self._report_change(status, rule, now_ms)
                 break
             status = await self.call(self.client, "status")
         self._has_seen_rule, self._own_rule = True, rule if replace else None
+
+    async def _define_task(self, rule: Any, task: dict[str, Any], table: Any, options: Any) -> Any:
+        async def define() -> Any:
+            await self.call(self.client.object(_Queue, task["queue"]), "permit_rule")
+            return await self.call(self.client, "define", *rule, task, table, **options)
+
+        # The permit ends with its session, which may happen between these calls.
+        with contextlib.suppress(AccessDeniedError):
+            return await define()
+        return await define()
 
     async def _earlier_timetables(self, status: dict[str, Any]) -> list[tuple[Any, Any]]:
         """Compute what the cluster needs to start jobs for the missed due times."""
@@ -216,6 +229,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             except BaseException as error:
                 # The cluster may have assigned the run, and the caller does not get it.
                 is_over = isinstance(error, QuotaError | ObjectRemovedError | ClosedError)
+                is_over |= str(error) == str(no_runs_error(client.name))
                 if reply is not None or not is_over:
                     send_in_background(client, "cancel", request_id)
                 self.open_requests.pop(request_id, None)

@@ -52,7 +52,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | Proxy | None = None,
         *,
@@ -156,11 +156,15 @@ class _AwaitedCalls(ScheduleCalls[_Reply]):
         await asyncio.sleep(seconds)
 
     async def _run_job(self, job: Callable[[Any], object], run: Any, limit: float | None) -> None:
-        if inspect.isawaitable(result := job(run)):
-            work = asyncio.ensure_future(result)
-            try:
-                await asyncio.wait_for(work, limit)
-            except asyncio.TimeoutError as error:
-                if work.cancelled():
-                    raise TimeLimitError from error
-                raise
+        if not inspect.isawaitable(result := job(run)):
+            return
+        if limit is None:
+            await result
+            return
+        work = asyncio.ensure_future(result)
+        try:
+            await asyncio.wait_for(work, limit)
+        except asyncio.TimeoutError as error:
+            if work.cancelled():
+                raise TimeLimitError from error
+            raise

@@ -47,6 +47,9 @@ JOB_BYTES_MAX = 3 << 20
 REPLIES_BYTES_MAX = 4 << 20
 """Replicas store the replies of `wait`. If a result would take more in all, clients read it."""
 
+READ_SECONDS = 60
+"""Such a job is kept for at least this time."""
+
 STEP_BYTES = 100
 """What a step or a signal counts beside its name and its value."""
 
@@ -165,7 +168,7 @@ class StoredJob:
         self._grow("the result", len(result))
         self.result = result
         self._end_stay(DONE)
-        return self._enter(DONE, keep, "_expire")
+        return self._enter(DONE, max(keep, READ_SECONDS) if self._is_large() else keep, "_expire")
 
     @concoord.internal
     def fail(self, outcome: str, error: str, traceback: str | None, is_fatal: bool) -> Move:
@@ -325,12 +328,14 @@ class StoredJob:
         else:
             self.order = f"{(1 << 48) - round(self.changed * 1000):012x}"  # the newest first
         if state in FINISHED and self.waiters:
-            is_large = len(self.result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
-            outcome = (state, None, None) if is_large else self.outcome()
+            outcome = (state, None, None) if self._is_large() else self.outcome()
             self.queue.end_waits(list(self.waiters), outcome)
             while self.waiters:
                 concoord.cancel_later(self.waiters.popitem()[1])
         return before, self._place()
+
+    def _is_large(self) -> bool:
+        return len(self.result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
 
     def _place(self) -> Place | None:
         if self.state is None:

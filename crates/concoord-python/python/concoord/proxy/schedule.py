@@ -55,7 +55,7 @@ class Schedule(BaseSchedule[None], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         *,
@@ -124,8 +124,8 @@ class Schedule(BaseSchedule[None], Proxy):
 
         If `job` raises an exception, the due time is assigned again after `retry_delay`. If
         its process dies, or it takes more than `time_limit`, that happens at once. After
-        `max_failures` such attempts, the schedule continues with the next due time instead. But if
-        the last of them has died or taken too long, there is one more.
+        `max_failures` such attempts, the schedule continues with the next due time instead. If the
+        last attempt ended by a death or the time limit, one more follows.
 
         Failures, refusals by a quota or for an invalid token, and the loss of contact with the
         cluster are logged to `concoord.schedule`. If the schedule is removed, this raises
