@@ -581,11 +581,11 @@ def test_hooks_that_remove_each_other_run_once() -> None:
 
 def test_hook_that_fails_keeps_its_object_from_a_method_and_from_a_reset() -> None:
     objects = LocalObjects(Twin)
-    objects.get(Twin, "single").__concoordinit__()
+    objects._call(objects._key(Twin, "single"), None, "__concoordinit__")
     with pytest.raises(AttributeError, match="other"):
         objects.get(Twin).drop("single")
     with pytest.raises(AttributeError, match="other"):
-        objects.get(Twin, "single").__concoordinit__()
+        objects._call(objects._key(Twin, "single"), None, "__concoordinit__")
     assert objects.names(Twin) == ["single"]
 
 

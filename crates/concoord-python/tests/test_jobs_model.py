@@ -272,6 +272,10 @@ def take(queue, **policy):
     return queue.take("worker", {"task": {**POLICY, **policy}}, 1, 0)
 
 
+def reset(objects, cls, name, *args):
+    objects._call(objects._key(cls, name), None, "__concoordinit__", *args)
+
+
 class Shop:
     @concoord.atomic
     def order(self, item, is_refused):
@@ -420,7 +424,7 @@ def test_job_that_is_removed_or_reset_frees_the_slot_of_its_key(objects, how, is
     if how == "method":
         objects.get(Shop).vandalize("q/a")
     else:
-        objects.get(StoredJob, "q/a").__concoordinit__()
+        reset(objects, StoredJob, "q/a")
     with pytest.raises(NoSuchJobError):
         queue.cancel("a")
     assert [it["id"] for it in take(queue)] == ["b"]
@@ -431,9 +435,9 @@ def test_reset_that_fails_or_is_refused_keeps_the_job(objects):
     queue = objects.get(Jobs, "q")
     queue.start("task", id="a")
     with pytest.raises(TypeError):
-        objects.get(StoredJob, "q/a").__concoordinit__("wrong")
+        reset(objects, StoredJob, "q/a", "wrong")
     with pytest.raises(RefusedError, match="still has jobs"):
-        queue.__concoordinit__()
+        reset(objects, Jobs, "q")
     with pytest.raises(RefusedError, match="still has jobs"):
         objects.get(Shop).vandalize("q", Jobs.__name__)
     assert [it["id"] for it in take(queue)] == ["a"]

@@ -144,7 +144,7 @@ class Worker:
             await asyncio.wait([work], timeout=task.policy.time_limit)
             if not work.done():
                 # The job counts the attempt by its own timer. A thread ends at its next step.
-                log.error("%r has passed its time limit of %s s", job, task.policy.time_limit)
+                log.error("%r has passed its time limit of %g s", job, task.policy.time_limit)
             elif not job._has_left:
                 with contextlib.suppress(JobInterrupted):
                     await _report(job, work.result())

@@ -315,7 +315,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
                 _log.error(message, run, run.failures)
         except TimeLimitError:
             # The timer of the cluster is late after an election.
-            _log.exception("%r has exceeded its time limit of %s s", run, time_limit)
+            _log.exception("%r has exceeded its time limit of %g s", run, time_limit)
             await run._release(0)  # noqa: SLF001 - of this package
             return
         except BaseException as error:

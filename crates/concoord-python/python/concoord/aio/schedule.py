@@ -52,7 +52,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: Duration = 60,
+        timeout: float = 60,
         name: str = "",
         session: Session | Proxy | None = None,
         *,

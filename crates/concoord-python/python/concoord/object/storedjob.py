@@ -291,7 +291,7 @@ class StoredJob:
 
     @concoord.atomic
     def _time_out(self) -> None:
-        error = f"the time limit of {self.policy['time_limit']} s has passed"
+        error = f"the time limit of {self.policy['time_limit']:g} s has passed"
         self._report(self.fail(TIMED_OUT, error, None, is_fatal=False), TIMED_OUT)
 
     @concoord.atomic

@@ -55,7 +55,7 @@ class Schedule(BaseSchedule[None], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: Duration = 60,
+        timeout: float = 60,
         name: str = "",
         session: Session | None = None,
         *,
