@@ -59,6 +59,7 @@ class Processes(contextlib.ExitStack):
         self.workers: dict[int, subprocess.Popen[bytes]] = {}
         self.deaths: dict[int, float] = {}
         """When each worker was killed, by its process id."""
+        self.leader_deaths: list[float] = []
         self.elections: dict[int, float] = {}
         """When the leader of each term was first seen."""
 
@@ -90,13 +91,12 @@ class Processes(contextlib.ExitStack):
         words = "worker", "under_faults:jobs", "--concurrency", self._options.concurrency
         self.workers[number] = self._launch(*words, group=FIRST_GROUP + number)
 
-    def leader(self) -> int | None:
-        """Return the port of the leader, and note its term."""
-        for port in PORTS:
-            if (found := metrics(port)).get("concoord_leader"):
-                self.elections.setdefault(found["concoord_term"], time.time())
-                return port
-        return None
+    def is_leader(self, port: int) -> bool:
+        """Return whether a replica leads, and note its term."""
+        found = metrics(port)
+        if found.get("concoord_leader"):
+            self.elections.setdefault(found["concoord_term"], time.time())
+        return bool(found.get("concoord_leader"))
 
     @contextlib.contextmanager
     def killed(self, number: int) -> Iterator[None]:
@@ -165,15 +165,17 @@ def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespac
 
     def kill_leaders() -> None:
         while not has_ended.wait(options.leader_seconds):
-            if port := processes.leader():
+            if port := next(filter(processes.is_leader, PORTS), None):
                 faults["leader killed"] += 1
                 processes.replicas[port].kill()
+                processes.leader_deaths.append(time.time())
                 processes.replicas[port].wait()
                 processes.start_replica(port)
 
-    def watch_leaders() -> None:
+    # Each replica has its own thread, so one that is starting does not hide the new leader.
+    def watch_replica(port: int) -> None:
         while not has_ended.wait(0.1):
-            processes.leader()
+            processes.is_leader(port)
 
     @jobs.task
     def steps(_: Any, seconds: float) -> None:
@@ -183,10 +185,11 @@ def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespac
         patiently(steps.start, options.step_seconds, id=str(number))
 
     lanes = min(3, options.workers - 1)
-    with ThreadPoolExecutor(lanes + 2) as threads, ThreadPoolExecutor(16) as starters:
+    with ThreadPoolExecutor(lanes + 1 + REPLICAS) as threads, ThreadPoolExecutor(16) as starters:
         try:
             running = [threads.submit(disturb_workers, lane, lanes) for lane in range(lanes)]
-            running += [threads.submit(kill_leaders), threads.submit(watch_leaders)]
+            running += [threads.submit(watch_replica, port) for port in PORTS]
+            running.append(threads.submit(kill_leaders))
             list(starters.map(start, range(options.jobs)))
             await_end(jobs, options.jobs, lambda: any(each.done() for each in running))
         finally:
@@ -245,11 +248,20 @@ def check_takeovers(
             death = processes.deaths.get(int(process))
             # The worker may also have lost the job earlier, in a pause.
             if death is not None and lost["outcome"] == "lost" and lost["ended"] > death:
-                elections = (it for it in processes.elections.values() if it < following["started"])
-                delays.append(following["started"] - max([death, *elections]))
-                waits.append(following["started"] - lost["ended"])
+                begun = following["started"]
+                # The successor of a killed leader may move the job before a poll has seen it.
+                killed = max((it for it in processes.leader_deaths if it < begun), default=0)
+                seen = sorted(processes.elections.values())
+                successor = next((it for it in seen if it > killed), begun)
+                since = max(death, min(successor, begun), *(it for it in seen if it < begun))
+                delays.append(begun - since)
+                waits.append(begun - lost["ended"])
                 if delays[-1] > limit:
-                    yield f"job {job['id']} moved on after {delays[-1]:.1f} s: {lost}, {following}"
+                    yield (
+                        f"job {job['id']} moved on after {delays[-1]:.2f} s, counted from "
+                        f"{since - death:.2f} s after the kill. It waited {waits[-1]:.2f} s for a "
+                        f"free worker: {lost}, {following}"
+                    )
     if not delays:
         yield "no killed worker had a job"
     longest = max(delays, default=0)
