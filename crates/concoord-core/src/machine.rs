@@ -13,6 +13,7 @@
 
 mod answer_hash;
 mod applying;
+mod argument_order;
 mod calls;
 mod catalog;
 mod directory;

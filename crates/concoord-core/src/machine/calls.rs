@@ -19,7 +19,10 @@ use super::catalog::{Catalog, FoundClass};
 use super::hosted_steps::HostedSteps;
 use super::objects::Objects;
 use super::state::State;
-use super::{guards, queries, quota_rules, transactions, upgrade_steps, version1, watch_calls};
+use super::{
+    argument_order, guards, queries, quota_rules, transactions, upgrade_steps, version1,
+    watch_calls,
+};
 
 /// What a call asks for.
 #[derive(Clone, Copy)]
@@ -214,8 +217,13 @@ fn with_key<T>(
     let client = state.client_name(call).to_owned();
     // A retry may pass a gateway that does not mark it.
     let call = &unmarked(state, call);
-    state.idempotency_keys.check(&client, key, call, catalog).map_err(Outcome::Refused)?;
+    let may_sort = !version1::compares_argument_order(state);
+    let sorted = may_sort.then(|| argument_order::sorted(call)).flatten();
+    // The first attempt may have come at version 1, which records it as it is.
+    let forms = sorted.iter().chain([&**call]);
+    state.idempotency_keys.check(&client, key, forms, catalog).map_err(Outcome::Refused)?;
     let allowed = check(state)?;
+    let call = sorted.as_ref().unwrap_or(call);
     state.idempotency_keys.record(&client, key, call, catalog, state.clock_ms);
     Ok(allowed)
 }

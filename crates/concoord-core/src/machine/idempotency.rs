@@ -100,22 +100,22 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Checks that a call of that client is the first one with its key.
+    /// Checks that a call of that client is the first one with its key. A retry equals the first
+    /// attempt in one of its `forms`.
     ///
     /// # Errors
     /// If the call must not run.
-    pub(super) fn check(
+    pub(super) fn check<'a>(
         &self,
         client: &str,
         key: IdempotencyKey,
-        call: &Call,
+        forms: impl Iterator<Item = &'a Call>,
         catalog: &Catalog,
     ) -> Result<(), Refusal> {
         let Some(ClientKeys { calls, .. }) = self.clients.get(client) else { return Ok(()) };
+        let mut requests = forms.flat_map(|call| hashes(call, catalog));
         match calls.get(&key) {
-            Some(first) if hashes(call, catalog).any(|hash| hash == first.request) => {
-                Err(Refusal::Repeated)
-            }
+            Some(first) if requests.any(|hash| hash == first.request) => Err(Refusal::Repeated),
             Some(_) => Err(Refusal::KeyReused),
             None if calls.len() >= CLIENT_IDEMPOTENCY_KEYS_MAX => Err(Refusal::IdempotencyQuota),
             None => Ok(()),

@@ -141,6 +141,11 @@ pub(super) fn ignores_json_mark(state: &State) -> bool {
     !state.has_store()
 }
 
+/// Whether a retry must have the [order of arguments](super::argument_order) of its first attempt.
+pub(super) fn compares_argument_order(state: &State) -> bool {
+    !state.has_store()
+}
+
 /// Returns the limit for results of calls in the log. Their error has the exact size.
 pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
     if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
