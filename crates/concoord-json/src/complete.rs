@@ -8,7 +8,7 @@ use concoord_protocol::value::{Instance, InstanceKind, Value};
 use crate::plain::{AsPlainJson, root_of};
 
 /// The keys that have a meaning in an export. A dict with one of them is written as pairs.
-const RESERVED: [&str; 3] = ["$class", "$map", "$ref"];
+const RESERVED: [&str; 4] = ["$class", "$int", "$map", "$ref"];
 
 /// Returns the JSON of a value. `docs/reference/export.md` lists the forms.
 #[must_use]

@@ -9,6 +9,7 @@
 
 mod complete;
 mod history_json;
+mod integers;
 mod output;
 pub mod pickle;
 mod plain;
@@ -21,11 +22,12 @@ use concoord_protocol::value::{
     Arguments, Exception, ExceptionDetails, Instance, InstanceKind, Value,
 };
 use num_bigint::BigInt;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value as Json};
 
 pub use self::complete::{fields, to_complete_json};
 pub use self::history_json::{record_to_json, time_to_json};
+pub use self::integers::Integers;
 pub use self::output::{AsJson, exception_to_json, to_json};
 pub use self::plain::AsPlainJson;
 
@@ -50,17 +52,15 @@ const DEPTH_MAX: usize = 3 * (VALUE_DEPTH_MAX + 1);
 /// Maximum characters of an invalid value that an error repeats.
 const QUOTED_CHARS_MAX: usize = 100;
 
+/// Maximum characters of the message of an error.
+const MESSAGE_CHARS_MAX: usize = 1000;
+
 /// Parses the arguments of a call: an array for positional ones, an object for named ones.
 ///
 /// # Errors
 /// For any other text. The message says what to write.
 pub fn arguments(text: &str) -> Result<Arguments, String> {
-    count_values(text)?;
-    let mut parser = Deserializer::from_str(text);
-    // The depth is checked above.
-    parser.disable_recursion_limit();
-    let json = Json::deserialize(&mut parser).and_then(|json| parser.end().map(|()| json));
-    let json = json.map_err(|error| {
+    let json = parse(text, |error| {
         format!("the arguments are not valid JSON ({error}): write an array such as '[1, \"a\"]'")
     })?;
     let mut arguments = Arguments::default();
@@ -68,11 +68,28 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
         Json::Array(items) => arguments.positional = values(&items)?,
         Json::Object(pairs) => arguments.keyword = named(&pairs)?,
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {
-            let text = quoted(text);
+            let text = quoted(&json.to_string());
             return Err(format!("the arguments must be an array or an object: write '[{text}]'"));
         }
     }
     Ok(arguments)
+}
+
+/// Parses JSON of a client. It may begin with a byte order mark.
+///
+/// # Errors
+/// As for [`count_values`], and for other JSON than a `T`. `explain` makes that message.
+pub fn parse<T: DeserializeOwned>(
+    text: &str,
+    explain: impl Fn(serde_json::Error) -> String,
+) -> Result<T, String> {
+    let text = integers::readable(text.strip_prefix('\u{feff}').unwrap_or(text));
+    count_values(&text)?;
+    let mut parser = Deserializer::from_str(&text);
+    // The depth is checked above.
+    parser.disable_recursion_limit();
+    let parsed = T::deserialize(&mut parser).and_then(|parsed| parser.end().map(|()| parsed));
+    parsed.map_err(|error| shortened(explain(error)))
 }
 
 /// Parses the path to a part of a state: a list of names and positions.
@@ -84,7 +101,7 @@ pub fn state_path(text: &str) -> Result<Vec<PathStep>, String> {
         Some(name) => Some(PathStep::Name(name.into())),
         None => Some(PathStep::Position(step.as_u64()?.try_into().ok()?)),
     };
-    let steps = serde_json::from_str::<Vec<Json>>(text).ok();
+    let steps = parse::<Vec<Json>>(text, |_| String::new()).ok();
     let path = steps.and_then(|steps| steps.into_iter().map(step).collect());
     path.ok_or_else(|| r#"write the path as a list of names and positions: ["orders", 0]"#.into())
 }
@@ -92,7 +109,7 @@ pub fn state_path(text: &str) -> Result<Vec<PathStep>, String> {
 /// Returns an upper bound of the keys and values in a JSON text, without parsing it.
 ///
 /// # Errors
-/// If there are too many, if they nest too deep, or if the parser would round an integer.
+/// If there are too many, if they nest too deep, or for a float that JSON lacks.
 pub fn count_values(text: &str) -> Result<usize, String> {
     let (mut is_in_string, mut is_escaped) = (false, false);
     let (mut depth, mut deepest) = (0_usize, 0);
@@ -110,10 +127,9 @@ pub fn count_values(text: &str) -> Result<usize, String> {
     let mut count = 0;
     for part in parts {
         let part = part.trim_matches([']', '}', ' ', '\t', '\r', '\n']);
-        let digits = part.trim_start_matches('-');
-        let is_integer = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        if is_integer && part.parse::<i64>().is_err() && part.parse::<u64>().is_err() {
-            return Err(r#"write an integer beyond 64 bits as {"$int": "123"}"#.into());
+        // Python's `json` writes these.
+        if matches!(part, "NaN" | "Infinity" | "-Infinity") {
+            return Err(format!(r#"JSON has no {part}: write {{"$float": "{part}"}}"#));
         }
         count += 1;
     }
@@ -164,8 +180,9 @@ fn single(pairs: &Map<String, Json>) -> Option<(&str, &Json)> {
 fn special(kind: &str, json: &Json) -> Result<Value, String> {
     // Most kinds contain a text or a list.
     let wrong = || invalid(kind, json);
-    let text = || json.as_str().ok_or_else(wrong);
-    let items = || values(json.as_array().ok_or_else(wrong)?);
+    let other_type = || format!("{}; {}", wrong(), as_dict(kind));
+    let text = || json.as_str().ok_or_else(other_type);
+    let items = || values(json.as_array().ok_or_else(other_type)?);
     let checked = |value: Value| value.normal_spelling().map(|_| value).ok_or_else(wrong);
     let elements =
         || items().and_then(|items| items.iter().try_for_each(check_key).map(|()| items));
@@ -201,8 +218,14 @@ fn special(kind: &str, json: &Json) -> Result<Value, String> {
         },
         "exception" => Value::Exception(Box::new(exception(json).ok_or_else(wrong)?)),
         "instance" => Value::Instance(Box::new(instance(json).ok_or_else(wrong)?)),
-        other => return Err(format!("${} is not a kind of value", quoted(other))),
+        _ => return Err(format!("${} is not a kind of value; {}", quoted(kind), as_dict(kind))),
     })
+}
+
+/// Returns the advice for a dict whose only key starts with `$`.
+fn as_dict(kind: &str) -> String {
+    let key = Json::from(format!("${}", quoted(kind)));
+    format!(r#"write a dict with only this key as {{"$map": [[{key}, VALUE]]}}"#)
 }
 
 /// Checks that Python can hash a key or an element of a set.
@@ -236,6 +259,19 @@ fn invalid(kind: &str, json: &Json) -> String {
 fn quoted(text: &str) -> String {
     let rest = if text.chars().nth(QUOTED_CHARS_MAX).is_some() { "..." } else { "" };
     format!("{text:.QUOTED_CHARS_MAX$}{rest}")
+}
+
+/// Cuts the middle out of a long message, which may repeat any input. Its advice is at the end.
+#[must_use]
+pub fn shortened(mut message: String) -> String {
+    let starts = || message.char_indices().map(|(at, _)| at);
+    let half = MESSAGE_CHARS_MAX / 2;
+    if let (Some(from), Some(to)) = (starts().nth(half), starts().nth_back(half - 1))
+        && from < to
+    {
+        message.replace_range(from..to, "...");
+    }
+    message
 }
 
 fn integer(text: &str) -> Result<BigInt, String> {

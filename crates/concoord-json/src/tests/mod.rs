@@ -79,12 +79,23 @@ fn arguments_are_an_array_or_an_object() {
 }
 
 #[test]
-fn arguments_that_would_be_rounded_or_expensive_are_refused() {
+fn expensive_arguments_are_refused() {
     let digits = "9".repeat(DIGITS_MAX + 1);
     let many = "0,".repeat(VALUES_MAX);
     assert!(arguments(&format!(r#"["\\", "\"{many}", "{digits}", 1e23]"#)).is_ok());
-    for text in [format!("{many}0"), format!(r#"{{"$int": "{digits}"}}"#), "9".repeat(23)] {
+    for text in [format!("{many}0"), format!(r#"{{"$int": "{digits}"}}"#), digits] {
         assert!(arguments(&format!(r#"["\\", {text}]"#)).is_err());
+    }
+}
+
+#[test]
+fn integers_are_read_as_in_python() {
+    let large = "-123456789012345678901234567890";
+    let read = arguments(&format!("\u{feff}[-0,{large},\"-0\",-0.0,1e-0]")).unwrap().positional;
+    let expected = format!(r#"[0,{{"$int":"{large}"}},"-0",-0.0,1.0]"#);
+    assert_eq!(AsJson(&Value::List(read)).to_string(), expected);
+    for text in ["-00", "--0", "1 -0", &format!("0{}", u64::MAX), &format!("{{{large}:1}}")] {
+        assert!(parse(text).is_err(), "{text}");
     }
 }
 
