@@ -13,7 +13,7 @@ use serde_json::json;
 use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure};
-use super::output::{say_json, say_json_line};
+use super::output::{IntegerOptions, say_json, say_json_line};
 use super::parse::seconds;
 
 /// Timeout for connecting. It is long enough for an election, but users don't wait too long.
@@ -45,12 +45,15 @@ pub(crate) struct Options {
     /// Print the result as plain JSON: dates as text, records as objects, and no forms with $
     #[arg(long)]
     plain: bool,
+    #[command(flatten)]
+    integers: IntegerOptions,
     /// Timeout of the call, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "60")]
     timeout: Duration,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    options.integers.apply();
     let mut arguments = arguments(&options.arguments).map_err(Failure::usage)?;
     let connect = |class| {
         let timeout = options.timeout.min(CONNECT_TIMEOUT);

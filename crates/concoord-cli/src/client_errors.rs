@@ -1,7 +1,7 @@
 //! Converts errors of the client library to exit codes and messages.
 
 use concoord::Error;
-use concoord_json::to_json;
+use concoord_json::{shortened, to_json};
 use concoord_protocol::quota::is_quota_error;
 use concoord_protocol::value::{Exception, Value};
 use concoord_server::observe::escape;
@@ -26,7 +26,7 @@ impl From<Error> for Failure {
         } else if exit == Exit::Unreachable {
             format!("{error}; {UNREACHABLE_ADVICE}")
         } else {
-            error.to_string()
+            shortened(error.to_string())
         };
         // Any error may quote names and values of clients.
         Self::new(exit, escape::line(&message))

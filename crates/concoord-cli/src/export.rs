@@ -23,7 +23,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use self::lines::{ExportError, Lines};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure};
-use super::output::{grouped, note};
+use super::output::{IntegerOptions, grouped, note};
 use super::parse::seconds;
 use super::snapshot::backup_io::{BackupOutput, open_input};
 use super::snapshot::{self, BUFFER_BYTES, name};
@@ -40,6 +40,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["boot", "timeout"])]
     backup: Option<PathBuf>,
     #[command(flatten)]
+    integers: IntegerOptions,
+    #[command(flatten)]
     cluster: ClusterOptions,
     /// How long the replica may send nothing, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
@@ -47,6 +49,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    options.integers.apply();
     let target = name(&options.output, "output");
     let source =
         options.backup.as_deref().map_or_else(|| "the backup".into(), |it| name(it, "input"));

@@ -15,7 +15,7 @@ use self::job_text::STATES;
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use super::objects::call;
-use super::output::{note, say, say_json, say_result};
+use super::output::{IntegerOptions, note, say, say_json, say_result};
 use super::parse::seconds;
 
 const CLASS: &str = "concoord.object.jobs.Jobs";
@@ -33,6 +33,8 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
+    #[command(flatten)]
+    integers: IntegerOptions,
     /// How long to wait for each reply, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10", global = true)]
     timeout: Duration,
@@ -115,6 +117,7 @@ struct Queues {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    options.integers.apply();
     let Options { timeout, json, .. } = *options;
     let client_options = ClientOptions { timeout, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;

@@ -13,7 +13,7 @@ use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure, unexpected_answer};
 use super::holders::{field, head, rows};
 use super::objects::call_for_all;
-use super::output::{say_result, table, text};
+use super::output::{IntegerOptions, say_result, table, text};
 use super::parse::seconds;
 
 #[derive(Debug, clap::Args)]
@@ -24,12 +24,15 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    integers: IntegerOptions,
     /// How long to wait for each reply, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10")]
     timeout: Duration,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    options.integers.apply();
     let timeout = options.timeout;
     let client = Client::connect(
         &options.cluster.bootstrap(),

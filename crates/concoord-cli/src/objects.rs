@@ -16,7 +16,7 @@ use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use super::history_command::{self, Source};
 use super::holders;
-use super::output::{say_result, table, text};
+use super::output::{IntegerOptions, say_result, table, text};
 use super::parse::seconds;
 use super::state_text::{self, StatePath};
 
@@ -30,6 +30,8 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
+    #[command(flatten)]
+    integers: IntegerOptions,
     /// How long to wait for each reply, in seconds
     #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10", global = true)]
     timeout: Duration,
@@ -101,6 +103,7 @@ impl Object {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    options.integers.apply();
     let timeout = options.timeout;
     let client = Client::connect(
         &options.cluster.bootstrap(),

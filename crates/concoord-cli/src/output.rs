@@ -8,10 +8,34 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::sync::OnceLock;
 
-use concoord_json::to_json;
+use concoord_json::{Integers, to_json};
 use concoord_server::observe::escape;
 use serde_json::Value;
+
+/// The form of integers in all JSON that this process prints.
+static INTEGERS: OnceLock<Integers> = OnceLock::new();
+
+/// The option of the commands that print values as JSON.
+#[derive(Debug, clap::Args)]
+pub(crate) struct IntegerOptions {
+    /// In JSON, print integers from 2^53 on as {"$int": "..."}, since JavaScript would round them
+    #[arg(long, global = true)]
+    safe_ints: bool,
+}
+
+impl IntegerOptions {
+    /// Applies the option to all later output.
+    pub(crate) fn apply(&self) {
+        INTEGERS.get_or_init(|| if self.safe_ints { Integers::Safe } else { Integers::Numbers });
+    }
+}
+
+/// Prepares a JSON text for the output.
+pub(crate) fn printable_json(json: String) -> String {
+    escape::json(&INTEGERS.get().copied().unwrap_or_default().apply(json))
+}
 
 /// Prints lines of the result. Returns false if the reader has closed its end.
 pub(crate) fn say(text: impl AsRef<str>) -> bool {
@@ -26,7 +50,7 @@ pub(crate) fn say_json(value: &Value) -> bool {
 
 /// Prints JSON in one line.
 pub(crate) fn say_json_line(value: &impl Display) -> bool {
-    say(escape::json(&value.to_string()))
+    say(printable_json(value.to_string()))
 }
 
 /// Prints a result, which a script reads as JSON and a person as text.
@@ -49,7 +73,7 @@ pub(crate) fn note_result(as_json: bool, json: &Value, text: &str) {
 }
 
 fn indented(value: &Value) -> String {
-    escape::json(&format!("{value:#}"))
+    printable_json(format!("{value:#}"))
 }
 
 /// Formats a JSON object as text, with one field per line.

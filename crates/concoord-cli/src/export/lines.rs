@@ -8,9 +8,10 @@ use concoord_core::saved_objects::{SavedObjects, SavedPart};
 use concoord_json::pickle::ClassForms;
 use concoord_json::{fields, to_complete_json};
 use concoord_server::date::timestamp;
-use concoord_server::observe::escape;
 use concoord_server::storage::BackupFile;
 use indicatif::ProgressBar;
+
+use crate::output::printable_json;
 
 /// Increases if a reader of earlier exports would misread the lines.
 const FORMAT: i64 = 1;
@@ -114,7 +115,7 @@ impl<'a> Lines<'a> {
     fn write(&mut self, kind: &str, mut keys: Keys) -> Result<(), ExportError> {
         keys.insert(0, ("type", Some(kind.into())));
         self.progress.inc(1);
-        let line = escape::json(&to_complete_json(as_object(keys)));
+        let line = printable_json(to_complete_json(as_object(keys)));
         writeln!(self.to, "{line}").map_err(ExportError::Write)
     }
 }
