@@ -7,6 +7,7 @@ use bytes::Bytes;
 use concoord_json::count_values;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
+use hyper::http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -58,6 +59,7 @@ impl Budget {
     /// Reads a body. It counts towards the budget until the permit is dropped.
     pub(crate) async fn read(
         &self,
+        head: &Parts,
         body: Incoming,
     ) -> Result<(String, OwnedSemaphorePermit), Problem> {
         let too_large =
@@ -80,8 +82,7 @@ impl Budget {
             Ok(Err(error)) => return Err(ProblemKind::BadRequest.with(error)),
             Err(_) => return Err(ProblemKind::BadRequest.with("the body did not arrive in time")),
         };
-        let text =
-            String::from_utf8(bytes.into()).map_err(|it| ProblemKind::BadRequest.with(it))?;
+        let text = crate::body::text(head, bytes.into())?;
 
         // Replace the reservation by the memory that the parsed arguments will take.
         let values = count_values(&text).map_err(|it| ProblemKind::BadRequest.with(it))?;

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use crate::problem::{Problem, ProblemKind};
 use crate::query::{CallQuery, ResultForm, guess};
-use crate::request::header;
 use crate::sessions::SessionInUse;
 use crate::tokens::{Classes, TokenClient};
 
@@ -28,7 +27,6 @@ pub(crate) struct HttpCall {
     method: String,
     arguments: Arguments,
     form: ResultForm,
-    idempotency_key: Option<String>,
     /// Whether the call acquires or releases something that belongs to its session.
     needs_session: bool,
     /// Counts the arguments towards the budget of the token.
@@ -52,7 +50,7 @@ impl HttpCall {
             return Err(ProblemKind::BadRequest.with("a POST has its arguments in the body"));
         }
         query.args = text.or(query.args);
-        Self::new(classes, (interface, method), query, read)?.of_request(head, memory)
+        Ok(Self { _memory: memory, ..Self::new(classes, (interface, method), query, read)? })
     }
 
     /// Converts the arguments and the options of a call. `read` is the method of a `GET`.
@@ -87,19 +85,8 @@ impl HttpCall {
             method: method.into(),
             arguments,
             form,
-            idempotency_key: None,
             _memory: None,
         })
-    }
-
-    /// Adds what belongs to the whole request.
-    fn of_request(
-        self,
-        head: &Parts,
-        memory: Option<OwnedSemaphorePermit>,
-    ) -> Result<Self, Problem> {
-        let idempotency_key = header(head, "Idempotency-Key")?.map(str::to_owned);
-        Ok(Self { idempotency_key, _memory: memory, ..self })
     }
 
     /// Makes the call, in the session if there is one. Returns the text of the reply.
@@ -107,6 +94,7 @@ impl HttpCall {
         mut self,
         token_client: &TokenClient,
         session: Option<SessionInUse>,
+        idempotency_key: Option<String>,
         limit: Duration,
     ) -> Result<String, Problem> {
         let client = session.as_ref().map_or(&token_client.client, SessionInUse::client).clone();
@@ -122,7 +110,7 @@ impl HttpCall {
         let form = self.form;
         let field =
             if self.method == Operation::Transaction.method() { "results" } else { "result" };
-        let result = match self.idempotency_key.take() {
+        let result = match idempotency_key {
             // If the HTTP client disconnects, this cancels a call that waits at its object.
             None => client.call_as(&self.options, &self.method, &self.arguments, limit).await,
             // This call continues in a task of its own, so that a retry finds its result.

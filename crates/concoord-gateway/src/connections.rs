@@ -20,7 +20,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{AbortHandle, spawn_local};
@@ -44,6 +44,10 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
 const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long, and up to how many bytes, a connection that has ended still takes what its client sends.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+const LINGER_BYTES_MAX: u64 = 256 << 20;
 
 /// How often expired sessions and idle clients are closed. Also the pause after a failed `accept`.
 const TICK: Duration = Duration::from_millis(250);
@@ -167,19 +171,26 @@ async fn serve_socket(
 /// Answers requests. If the client disconnects, the future of its open request is dropped.
 async fn serve_http(
     gateway: Rc<Gateway>,
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: Arc<HttpPeer>,
 ) -> io::Result<()> {
     let timer = HeadTimer { peer: Arc::clone(&peer), idle_timeout: gateway.config.idle_timeout };
     let service =
         service_fn(|request| async { Ok::<_, Infallible>(gateway.answer(request, &peer).await) });
-    http1::Builder::new()
+    let served = http1::Builder::new()
         .timer(timer)
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-        .map_err(io::Error::other)
+        .serve_connection(TokioIo::new(&mut stream), service)
+        .await;
+    // Many clients read the refusal of a request only after they have sent all of it. Closing a
+    // socket with unread bytes would reset the connection before that.
+    let linger = async {
+        stream.shutdown().await?;
+        copy(&mut stream.take(LINGER_BYTES_MAX), &mut sink()).await
+    };
+    drop(timeout(LINGER_TIMEOUT, linger).await);
+    served.map_err(io::Error::other)
 }
 
 /// Times the wait for the head of the next request. hyper has one fixed timeout for that, so this

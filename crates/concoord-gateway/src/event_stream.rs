@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord::tokio::Events;
 use concoord::{Event, EventKeys, EventOptions, EventsError, ObjectName, Value};
+use concoord_json::Integers;
 use concoord_protocol::builtin;
 use hyper::http::request::Parts;
 use tokio::sync::mpsc;
@@ -18,7 +19,7 @@ use tokio::task::spawn_local;
 use crate::problem::{Problem, ProblemKind};
 use crate::query::{ResultForm, json_or_text};
 use crate::reply::{self, HttpReply};
-use crate::request::{header, is_for_events, parameters};
+use crate::request::{header, integers, is_for_events, parameters};
 use crate::tokens::{TOKEN_PARAMETER, TokenClient, unavailable};
 
 /// Interval in which a quiet stream gets the position. That also keeps proxies from closing it.
@@ -36,6 +37,7 @@ const RETRY: &str = "retry: 1000\n";
 struct HttpReader {
     token_client: Rc<TokenClient>,
     form: ResultForm,
+    integers: Integers,
     is_built_in: bool,
     text_tx: mpsc::Sender<Bytes>,
 }
@@ -57,7 +59,7 @@ pub(crate) async fn start(
         (None, Some(prefix)) => EventKeys::Prefix(prefix.into()),
         (Some(_), Some(_)) => return Err(ProblemKind::BadRequest.with("give key or prefix")),
     };
-    let form = ResultForm::parse(plain.as_deref())?;
+    let (form, integers) = (ResultForm::parse(plain.as_deref())?, integers(head)?);
     let class = token_client.classes_with(class).await?.find(class)?.class.clone();
     let object = ObjectName { class, name: name.unwrap_or_default() };
     let events = token_client.client.events(&object, &EventOptions { after, keys }).await;
@@ -65,7 +67,8 @@ pub(crate) async fn start(
 
     let (text_tx, text_rx) = mpsc::channel(1);
     let is_built_in = builtin::interface(&object.class).is_some();
-    let reader = HttpReader { token_client: Rc::clone(token_client), form, is_built_in, text_tx };
+    let reader =
+        HttpReader { token_client: Rc::clone(token_client), form, integers, is_built_in, text_tx };
     spawn_local(async move {
         tokio::select! {
             () = reader.text_tx.closed() => {}
@@ -120,7 +123,8 @@ impl HttpReader {
         if let (Value::Tuple(items), true) = (&mut value, self.is_built_in) {
             value = Value::List(std::mem::take(items));
         }
-        *to += &format!("id: {position}\ndata: {}\n\n", self.form.write(&value));
+        let data = self.integers.apply(self.form.write(&value));
+        *to += &format!("id: {position}\ndata: {data}\n\n");
     }
 
     /// Waits until the client has room. Ignores a disconnected one, which [`start`] detects.
@@ -136,7 +140,7 @@ impl HttpReader {
 
 /// Returns the last event of a stream that has failed.
 fn last(problem: &Problem) -> Bytes {
-    format!("{RETRY}event: error\ndata: {}\n\n", problem.to_json()).into()
+    format!("{RETRY}event: error\ndata: {}\n\n", problem.to_json(Integers::Numbers)).into()
 }
 
 fn problem_of(error: EventsError) -> Problem {

@@ -86,7 +86,10 @@ fn time_ms(text: &str) -> Result<u64, Problem> {
         let age = text.parse::<Span>().ok().filter(|it| !it.is_negative())?;
         Some(Timestamp::now().to_zoned_datetime(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
     };
-    let time = text.parse::<Timestamp>().ok().or_else(ago).ok_or_else(|| {
+    // The `+` of an offset arrives as a space, unless the client has escaped it.
+    let with_plus =
+        || text.rsplit_once(' ').and_then(|(at, offset)| format!("{at}+{offset}").parse().ok());
+    let time = text.parse::<Timestamp>().ok().or_else(with_plus).or_else(ago).ok_or_else(|| {
         ProblemKind::BadRequest.with("write a time as 2027-01-31T03:00:00Z, or an age as 1h30m")
     })?;
     Ok(u64::try_from(time.as_millisecond()).unwrap_or_default())

@@ -1,6 +1,8 @@
 //! What a cluster holds: its classes with the numbers of their objects, and the size of its data.
 
-use concoord::{Arguments, Error, Refusal};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use concoord::{Arguments, Error, Interface, Refusal};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::ClassList;
 use concoord_protocol::operation::Operation;
@@ -28,11 +30,19 @@ pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem>
         json!({
             "class": interface.class,
             "short_name": classes.name_of(interface),
+            "interface_hash": hash(interface, classes.version),
             "built_in": builtin::interface(&interface.class).is_some(),
             "objects": summary.map(|summary| summary.objects),
         })
     });
     Ok(described.collect())
+}
+
+/// Returns a text that changes with the methods of a class. Their schemas also depend on the version.
+fn hash(interface: &Interface, version: Version) -> String {
+    let mut hasher = DefaultHasher::new();
+    format!("{interface:?} {version:?}").hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
 }
 
 /// Returns what `concoord quota --json` prints; null while the cluster has no quotas.

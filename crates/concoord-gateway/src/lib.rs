@@ -15,14 +15,18 @@
 //! Only sessions belong to one gateway.
 //! `docs/guide/http.md` describes the API.
 
+mod body;
 mod budget;
 mod calls;
 mod connections;
 mod console;
+mod endpoint;
 mod event_stream;
 mod history_route;
+mod idempotency_key;
 mod inventory;
 mod job_metrics;
+mod known_cluster;
 mod objects;
 mod openapi;
 mod overview;

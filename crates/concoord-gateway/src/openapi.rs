@@ -76,7 +76,7 @@ fn operation(class: &str, interface: &Interface, method: &Method, schemas: &Sche
     };
     let reply =
         json!({ "type": "object", "required": ["result"], "properties": { "result": result } });
-    let parameters = ["name", "guard", "plain", "idempotencyKey", session].map(parameter);
+    let parameters = ["name", "guard", "plain", "ints", "idempotencyKey", session].map(parameter);
     json!({
         "operationId": format!("{}_{}", class.replace('.', "_"), method.name),
         "tags": [class],
@@ -100,7 +100,7 @@ fn operation(class: &str, interface: &Interface, method: &Method, schemas: &Sche
 /// Turns the `POST` of a read-only method into its `GET`.
 #[expect(clippy::indexing_slicing, reason = "these are objects, and a missing key gives null")]
 fn read(mut post: Json, schemas: &Schemas) -> Json {
-    let mut parameters = Vec::from(["name", "guard", "plain", "session"].map(parameter));
+    let mut parameters = Vec::from(["name", "guard", "plain", "ints", "session"].map(parameter));
     let arguments = &schemas.arguments;
     for (name, schema) in arguments["properties"].as_object().into_iter().flatten() {
         let required = arguments["required"].as_array().is_some_and(|it| it.contains(&json!(name)));

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use concoord::{Error, Exception, Refusal, TransactionError, Value};
-use concoord_json::AsJson;
+use concoord_json::{AsJson, Integers, shortened};
 use concoord_protocol::json_mark::field_errors;
 use concoord_protocol::quota::is_quota_error;
 use hyper::StatusCode;
@@ -19,6 +19,7 @@ pub(crate) enum ProblemKind {
     MissingRight,
     CrossSite,
     NotFound,
+    WrongMethod,
     InProgress,
     Cancelled,
     SessionEnded,
@@ -26,6 +27,7 @@ pub(crate) enum ProblemKind {
     EventsLost,
     Fenced,
     TooLarge,
+    Compressed,
     UnknownHost,
     Raised,
     KeyReused,
@@ -46,6 +48,8 @@ pub(crate) struct Problem {
     exception: Option<Box<Exception>>,
     /// The position of the call at which a transaction has failed.
     call: Option<usize>,
+    /// The name and the value of a header of the reply.
+    header: Option<(&'static str, String)>,
 }
 
 /// A problem as the client gets it.
@@ -65,7 +69,8 @@ struct Details<'a> {
 
 impl ProblemKind {
     pub(crate) fn with(self, detail: impl Display) -> Problem {
-        Problem { kind: self, detail: detail.to_string(), exception: None, call: None }
+        let detail = shortened(detail.to_string());
+        Problem { kind: self, detail, exception: None, call: None, header: None }
     }
 
     /// Returns the status, the last part of the type, and the title.
@@ -76,6 +81,7 @@ impl ProblemKind {
             Self::MissingRight => (403, "missing-right", "The token lacks a right"),
             Self::CrossSite => (403, "cross-site", "The request comes from another site"),
             Self::NotFound => (404, "not-found", "The path, class or method does not exist"),
+            Self::WrongMethod => (405, "wrong-method", "The path takes other HTTP methods"),
             Self::InProgress => (409, "in-progress", "The first attempt has not ended"),
             Self::Cancelled => (409, "cancelled", "The call was cancelled while it waited"),
             Self::SessionEnded => (410, "session-ended", "The session has ended"),
@@ -83,6 +89,7 @@ impl ProblemKind {
             Self::EventsLost => (410, "events-lost", "Events after the position are missing"),
             Self::Fenced => (412, "fenced", "The fencing token is no longer valid"),
             Self::TooLarge => (413, "too-large", "The arguments are too large"),
+            Self::Compressed => (415, "compressed", "The body is compressed"),
             Self::UnknownHost => (421, "unknown-host", "The host name is not allowed"),
             Self::Raised => (422, "raised", "The method raised an exception"),
             Self::KeyReused => (422, "key-reused", "Another call has used the idempotency key"),
@@ -122,7 +129,11 @@ impl Problem {
         Self { call, ..self }
     }
 
-    pub(crate) fn to_json(&self) -> String {
+    pub(crate) fn with_header(self, name: &'static str, value: impl Display) -> Self {
+        Self { header: Some((name, value.to_string())), ..self }
+    }
+
+    pub(crate) fn to_json(&self, integers: Integers) -> String {
         let (status, name, title) = self.kind.describe();
         let details = Details {
             r#type: format!("urn:concoord:{name}"),
@@ -133,15 +144,18 @@ impl Problem {
             exception: self.exception.as_deref().map(AsJson),
             errors: self.exception.as_deref().and_then(field_errors).map(AsJson),
         };
-        serde_json::to_string(&details).expect("all keys are texts")
+        integers.apply(serde_json::to_string(&details).expect("all keys are texts"))
     }
 
-    pub(crate) fn to_reply(&self) -> HttpReply {
-        let mut reply = reply::whole("application/problem+json", format!("{}\n", self.to_json()));
+    pub(crate) fn to_reply(&self, integers: Integers) -> HttpReply {
+        let mut reply = reply::whole("application/problem+json", self.to_json(integers) + "\n");
         *reply.status_mut() =
             StatusCode::from_u16(self.kind.describe().0).expect("all codes are valid");
         if self.kind == ProblemKind::InvalidToken {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if let Some((name, value)) = &self.header {
+            reply.headers_mut().insert(*name, value.parse().expect("the value is plain text"));
         }
         reply
     }
@@ -160,8 +174,9 @@ impl Problem {
             Error::Raised(exception) => {
                 let kind =
                     if is_quota_error(exception) { ProblemKind::Full } else { ProblemKind::Raised };
+                let header = retry_after(exception).map(|it| ("retry-after", it.to_string()));
                 let exception = Some(Box::new(exception.clone()));
-                return Self { exception, ..kind.with(error) };
+                return Self { exception, header, ..kind.with(error) };
             }
             Error::Refusal(refusal) => ProblemKind::of_refusal(refusal),
             Error::Encode(_) => ProblemKind::BadRequest,
@@ -178,4 +193,14 @@ impl Problem {
         };
         kind.with(error)
     }
+}
+
+/// Returns the whole seconds after which a `RateLimiter` would grant the request that it has refused.
+fn retry_after(exception: &Exception) -> Option<u64> {
+    if (&*exception.module, &*exception.name) != ("concoord.exception", "RateLimitedError") {
+        return None;
+    }
+    let attributes = &exception.details.as_ref()?.attributes;
+    let (_, seconds) = attributes.iter().find(|(name, _)| name == "retry_after")?;
+    if let Value::Float(seconds) = seconds { Some(seconds.ceil() as u64) } else { seconds.to() }
 }

@@ -5,12 +5,12 @@ use concoord_json::{AsJson, AsPlainJson};
 use hyper::http::request::Parts;
 
 use crate::problem::{Problem, ProblemKind};
-use crate::request::parameters_and;
+use crate::request::{INTS_PARAMETER, parameters_and};
 
 /// The parameters of every call.
 const OPTIONS: [&str; 4] = ["name", "args", "guard", "plain"];
 
-/// Precedes the name of an argument that is one of [`OPTIONS`].
+/// Precedes the name of an argument that is one of [`OPTIONS`], or [`INTS_PARAMETER`].
 const PREFIX: &str = "arg.";
 
 pub(crate) struct CallQuery {
@@ -48,9 +48,10 @@ impl CallQuery {
 impl ResultForm {
     /// Parses the value of the parameter `plain`.
     pub(crate) fn parse(plain: Option<&str>) -> Result<Self, Problem> {
-        match plain {
-            None | Some("false") => Ok(Self::Tagged),
-            Some("" | "true") => Ok(Self::Plain),
+        // Python's HTTP clients write `True`.
+        match plain.map(str::to_ascii_lowercase).as_deref() {
+            None | Some("false" | "0") => Ok(Self::Tagged),
+            Some("" | "true" | "1") => Ok(Self::Plain),
             Some(_) => Err(ProblemKind::BadRequest.with("write plain=true or plain=false")),
         }
     }
@@ -66,7 +67,8 @@ impl ResultForm {
 
 /// Returns the name of an argument in the query.
 pub(crate) fn name_in_query(name: &str) -> String {
-    if OPTIONS.contains(&name) { format!("{PREFIX}{name}") } else { name.into() }
+    let is_taken = OPTIONS.contains(&name) || name == INTS_PARAMETER;
+    if is_taken { format!("{PREFIX}{name}") } else { name.into() }
 }
 
 /// Returns an argument as far as the interface tells its type: a text is JSON if it can be, unless

@@ -1,9 +1,23 @@
 //! Reads the query and the headers of a request.
 
+use concoord_json::Integers;
 use hyper::Method;
 use hyper::http::request::Parts;
 
 use crate::problem::{Problem, ProblemKind};
+
+/// The parameter that selects the form of integers. Every request may have it.
+pub(crate) const INTS_PARAMETER: &str = "ints";
+
+/// Returns the form in which the reply has its integers.
+pub(crate) fn integers(head: &Parts) -> Result<Integers, Problem> {
+    let mut query = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+    query.try_fold(Integers::Numbers, |form, (name, value)| match (&*name, &*value) {
+        (INTS_PARAMETER, "safe") => Ok(Integers::Safe),
+        (INTS_PARAMETER, _) => Err(ProblemKind::BadRequest.with("write ints=safe, or omit it")),
+        _ => Ok(form),
+    })
+}
 
 /// Whether a request asks for a stream of events.
 pub(crate) fn is_for_events(head: &Parts) -> bool {
@@ -32,7 +46,7 @@ pub(crate) fn parameters_and<const N: usize>(
         }
         match names.iter().zip(&mut values).find(|(known, _)| **known == name) {
             Some((_, slot @ None)) => *slot = Some(value.into_owned()),
-            None if accept(&name, &value) => {}
+            None if name == INTS_PARAMETER || accept(&name, &value) => {}
             _ => {
                 let mut text =
                     format!("the parameter {name:?} is repeated, or is not one of {names:?}");

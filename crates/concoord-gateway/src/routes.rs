@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use concoord::ObjectName;
 use hyper::body::Incoming;
-use hyper::header::ACCESS_CONTROL_ALLOW_ORIGIN;
+use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
 use percent_encoding::percent_decode_str;
@@ -14,9 +13,11 @@ use serde_json::{Value as Json, json};
 
 use crate::calls::HttpCall;
 use crate::connections::HttpPeer;
+use crate::endpoint::{Endpoint, JsonEndpoint};
+use crate::idempotency_key::idempotency_key;
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
-use crate::request::{header, parameters};
+use crate::request::{header, integers, parameters};
 use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{
@@ -47,10 +48,16 @@ impl Gateway {
         let origin = site::allowed_origin(&head.headers, &self.config.origins);
         let reply = self.check_and_route(&head, body, origin.is_some(), peer).await;
         let mut reply = reply.unwrap_or_else(|problem| {
-            event_stream::retry_later(&head, &problem).unwrap_or_else(|| problem.to_reply())
+            event_stream::retry_later(&head, &problem)
+                .unwrap_or_else(|| problem.to_reply(integers(&head).unwrap_or_default()))
         });
-        // No reply may be cached, so it needs no `Vary`.
-        reply.headers_mut().extend(origin.map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
+        if let Some(origin) = origin {
+            // No reply may be cached, so it needs no `Vary`.
+            reply.headers_mut().extend([
+                (ACCESS_CONTROL_ALLOW_ORIGIN, origin),
+                (ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("Retry-After")),
+            ]);
+        }
         reply
     }
 
@@ -77,11 +84,8 @@ impl Gateway {
         // Read no body before the replicas have accepted the token.
         let token_client = self.tokens.authenticate(head).await?;
         peer.admit(&token_client.budget)?;
-        self.route(head, body, &token_client, peer.ip).await.inspect_err(|problem| {
-            if problem.kind == ProblemKind::InvalidToken {
-                self.tokens.remove(&token_client.token);
-            }
-        })
+        let reply = self.route(head, body, &token_client, peer.ip).await;
+        reply.map_err(|problem| self.tokens.forget_if_invalid(&token_client.token, problem))
     }
 
     async fn route(
@@ -95,97 +99,90 @@ impl Gateway {
         let path: Vec<Cow<'_, str>> =
             path.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
         let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
-        match (head.method.as_str(), path.as_slice()) {
-            ("POST", ["call", class, method]) => {
-                self.call(head, Some(body), token_client, (class, method)).await
+        let endpoint = Endpoint::find(head.method.as_str(), &path)?;
+        let (integers, timeout) = (integers(head)?, self.config.timeout);
+        let json = match endpoint {
+            Endpoint::Call(class, method) => {
+                self.call(head, Some(body), token_client, (class, method)).await?
             }
-            ("GET", ["call", class, method]) => {
-                self.call(head, None, token_client, (class, method)).await
+            Endpoint::Read(class, method) => {
+                self.call(head, None, token_client, (class, method)).await?
             }
-            ("POST", ["transaction"]) => self.transaction(head, body, token_client).await,
-            ("GET", ["events", class]) => event_stream::start(head, token_client, class).await,
-            ("GET", ["watch", class]) => {
-                let [name] = parameters(head, ["name"])?;
-                let class = token_client.classes_with(class).await?.find(class)?.class.clone();
-                let object = ObjectName { class, name: name.unwrap_or_default() };
-                watch::start(Rc::clone(token_client), object, self.config.timeout).await
+            Endpoint::Transaction => self.transaction(head, body, token_client).await?,
+            Endpoint::Json(endpoint) => {
+                format!("{}\n", self.route_json(head, endpoint, body, token_client, peer).await?)
             }
-            ("GET", ["metrics"]) => {
+            Endpoint::Events(class) => return event_stream::start(head, token_client, class).await,
+            Endpoint::Watch(class) => {
+                return watch::start(head, Rc::clone(token_client), class, timeout).await;
+            }
+            Endpoint::Metrics => {
                 let [] = parameters(head, [])?;
-                let text = crate::job_metrics::read(token_client, self.config.timeout).await?;
-                let text = token_client.budget.charge_reply(text)?;
-                Ok(reply::whole("text/plain; version=0.0.4", text))
+                let text = crate::job_metrics::read(token_client, timeout).await?;
+                return whole(token_client, "text/plain; version=0.0.4", text);
             }
-            _ => self.route_json(head, &path, body, token_client, peer).await,
-        }
+            // The bounds in its schemas must stay numbers.
+            Endpoint::OpenApi => {
+                let document = openapi::document(token_client).await?;
+                return whole(token_client, "application/json", format!("{document}\n"));
+            }
+        };
+        whole(token_client, "application/json", integers.apply(json))
     }
 
-    /// Answers the requests whose reply the gateway builds as JSON.
     async fn route_json(
         &self,
         head: &Parts,
-        path: &[&str],
+        endpoint: JsonEndpoint<'_>,
         body: Incoming,
         token_client: &Rc<TokenClient>,
         peer: IpAddr,
-    ) -> Result<HttpReply, Problem> {
-        let json = match (head.method.as_str(), path) {
-            ("POST", ["sessions"]) => {
-                self.sessions
-                    .open(token_client, peer, &token_client.budget.read(body).await?.0)
-                    .await?
+    ) -> Result<Json, Problem> {
+        let timeout = self.config.timeout;
+        match endpoint {
+            JsonEndpoint::OpenSession => {
+                let (text, _memory) = token_client.budget.read(head, body).await?;
+                self.sessions.open(token_client, peer, &text).await
             }
-            ("PUT", ["sessions", id]) => {
-                self.sessions.find(id, &token_client.token).await?.renew().await?
+            JsonEndpoint::RenewSession(id) => {
+                self.sessions.find(id, &token_client.token).await?.renew().await
             }
-            ("DELETE", ["sessions", id]) => {
+            JsonEndpoint::CloseSession(id) => {
                 self.sessions.close(self.sessions.find(id, &token_client.token).await?).await;
-                json!({})
+                Ok(json!({}))
             }
-            ("GET", ["objects"]) => objects::list(head, token_client, self.config.timeout).await?,
-            ("GET", ["objects", class, "exists"]) => {
-                objects::exists(head, token_client, class, self.config.timeout).await?
+            JsonEndpoint::Objects => objects::list(head, token_client, timeout).await,
+            JsonEndpoint::Exists(class) => {
+                objects::exists(head, token_client, class, timeout).await
             }
-            ("GET", ["objects", class, "state"]) => {
-                objects::state(head, token_client, class, self.config.timeout).await?
+            JsonEndpoint::State(class) => objects::state(head, token_client, class, timeout).await,
+            JsonEndpoint::Remove(class) => {
+                objects::remove(head, token_client, class, timeout).await
             }
-            ("DELETE", ["objects", class]) => {
-                objects::remove(head, token_client, class, self.config.timeout).await?
-            }
-            ("GET", ["objects", class]) => {
+            JsonEndpoint::Describe(class) => {
                 let [name] = parameters(head, ["name"])?;
                 let classes = token_client.classes_with(class).await?;
                 overview::describe(token_client, classes.find(class)?, name.unwrap_or_default())
-                    .await?
+                    .await
             }
-            ("GET", ["history"]) => {
-                history_route::page(head, token_client, self.config.timeout).await?
-            }
-            ("GET", ["locks", "hosted"]) => {
+            JsonEndpoint::History => history_route::page(head, token_client, timeout).await,
+            JsonEndpoint::HostedLocks => {
                 let after = parameters(head, ["after_class", "after_name"])?;
-                overview::held_hosted(token_client, after).await?
+                overview::held_hosted(token_client, after).await
             }
-            ("GET", ["locks"]) => {
+            JsonEndpoint::Locks => {
                 let [after] = parameters(head, ["after"])?;
                 let after = after.map(|id| id.parse()).transpose();
-                overview::held(token_client, after.map_err(|it| ProblemKind::BadRequest.with(it))?)
-                    .await?
+                let advice = |_| ProblemKind::BadRequest.with("after must be the id of an object");
+                overview::held(token_client, after.map_err(advice)?).await
             }
-            ("GET", ["status"]) => {
-                overview::status(token_client, self.faults(token_client).is_some()).await?
+            JsonEndpoint::Status => {
+                overview::status(token_client, self.faults(token_client).is_some()).await
             }
-            ("GET", ["classes"]) => inventory::classes(token_client).await?,
-            ("GET", ["quotas"]) => inventory::quotas(token_client).await?,
-            ("GET", ["openapi.json"]) => openapi::document(token_client).await?,
-            ("POST", ["members", address, "kill"]) => {
-                self.inject(token_client, address, ReplicaFault::Kill)?
-            }
-            ("POST", ["members", address, "pause"]) => {
-                self.inject(token_client, address, ReplicaFault::Pause)?
-            }
-            _ => return Err(ProblemKind::NotFound.with("/v1/openapi.json lists all requests")),
-        };
-        Ok(reply::whole("application/json", token_client.budget.charge_reply(format!("{json}\n"))?))
+            JsonEndpoint::Classes => inventory::classes(token_client).await,
+            JsonEndpoint::Quotas => inventory::quotas(token_client).await,
+            JsonEndpoint::Fault(address, fault) => self.inject(token_client, address, fault),
+        }
     }
 
     async fn call(
@@ -194,16 +191,16 @@ impl Gateway {
         body: Option<Incoming>,
         token_client: &TokenClient,
         class_and_method: (&str, &str),
-    ) -> Result<HttpReply, Problem> {
+    ) -> Result<String, Problem> {
         let session = self.session_of(head, token_client).await?;
         let body = match body {
-            Some(body) => Some(token_client.budget.read(body).await?),
+            Some(body) => Some(token_client.budget.read(head, body).await?),
             None => None,
         };
         let classes = token_client.classes_with(class_and_method.0).await?;
         let call = HttpCall::parse(head, body, &classes, class_and_method)?;
-        let text = call.run(token_client, session, self.config.timeout).await?;
-        Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
+        let key = idempotency_key(head, token_client, self.config.timeout).await?;
+        call.run(token_client, session, key, self.config.timeout).await
     }
 
     async fn transaction(
@@ -211,12 +208,12 @@ impl Gateway {
         head: &Parts,
         body: Incoming,
         token_client: &TokenClient,
-    ) -> Result<HttpReply, Problem> {
+    ) -> Result<String, Problem> {
         let session = self.session_of(head, token_client).await?;
-        let body = token_client.budget.read(body).await?;
+        let body = token_client.budget.read(head, body).await?;
         let call = HttpCall::parse_transaction(head, body, token_client).await?;
-        let text = call.run(token_client, session, self.config.timeout).await?;
-        Ok(reply::whole("application/json", token_client.budget.charge_reply(text)?))
+        let key = idempotency_key(head, token_client, self.config.timeout).await?;
+        call.run(token_client, session, key, self.config.timeout).await
     }
 
     async fn session_of(
@@ -249,4 +246,12 @@ impl Gateway {
         }
         Err(ProblemKind::NotFound.with(format!("no replica runs at {address}")))
     }
+}
+
+fn whole(
+    token_client: &TokenClient,
+    content_type: &'static str,
+    text: String,
+) -> Result<HttpReply, Problem> {
+    Ok(reply::whole(content_type, token_client.budget.charge_reply(text)?))
 }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord_auth::Token;
+use jiff::SignedDuration;
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Problem, ProblemKind};
@@ -58,7 +59,8 @@ impl HttpSessions {
     ) -> Result<Json, Problem> {
         let (ttl, label) = parse_settings(body).ok_or_else(|| {
             ProblemKind::BadRequest.with(format!(
-                r#"write {{"ttl": 10, "label": "my program"}}, with 1 to {TTL_SECONDS_MAX} seconds"#
+                "write {{\"ttl\": 10, \"label\": \"my program\"}}, with 1 to {TTL_SECONDS_MAX} whole \
+                 seconds, or a text such as \"1m30s\""
             ))
         })?;
         let mut random = [0; 22];
@@ -158,12 +160,21 @@ fn parse_settings(body: &str) -> Option<(Duration, String)> {
     let settings = if body.trim().is_empty() { json!({}) } else { body.parse().ok()? };
     for (name, value) in settings.as_object()? {
         match name.as_str() {
-            "ttl" => ttl = value.as_u64().filter(|ttl| (1..=TTL_SECONDS_MAX).contains(ttl))?,
+            "ttl" => {
+                ttl = whole_seconds(value).filter(|ttl| (1..=TTL_SECONDS_MAX).contains(ttl))?;
+            }
             "label" => label = value.as_str()?.into(),
             _ => return None,
         }
     }
     Some((Duration::from_secs(ttl), label))
+}
+
+/// Parses a number of seconds, or a text with units.
+fn whole_seconds(value: &Json) -> Option<u64> {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let duration = text.parse::<SignedDuration>().or_else(|_| format!("{text}s").parse()).ok()?;
+    duration.as_secs().try_into().ok().filter(|_| duration.subsec_nanos() == 0)
 }
 
 fn ended() -> Problem {

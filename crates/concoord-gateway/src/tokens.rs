@@ -7,20 +7,21 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
-use concoord::{Arguments, Bootstrap, Interface, Options, Value};
+use concoord::{Arguments, Bootstrap, Interface, Options, SessionState, Value};
 use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
 use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
-use concoord_protocol::view::ClusterId;
+use concoord_protocol::view::{ClusterId, View};
 use hyper::http::request::Parts;
 use serde_json::Value as Json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::budget::Budget;
+use crate::known_cluster::{KnownCluster, two_clusters};
 use crate::problem::{Problem, ProblemKind};
 use crate::request::{header, is_for_events};
 
@@ -43,13 +44,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the interfaces of hosted classes are cached. An upgrade may change them.
 const INTERFACES_LIFETIME: Duration = Duration::from_secs(1);
 
+/// How often a request looks whether another cluster has replaced that of its client.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
 pub(crate) struct Tokens {
     bootstrap: Bootstrap,
     /// By the signed part of the token. Its holder can vary the rest.
     accepted: RefCell<HashMap<Vec<u8>, Rc<TokenClient>>>,
     checks: Semaphore,
-    /// The first cluster that answered. Like any client, the gateway never switches to another.
-    cluster: Cell<Option<ClusterId>>,
+    cluster: KnownCluster,
 }
 
 /// The client for a token that the replicas have accepted.
@@ -61,6 +64,8 @@ pub(crate) struct TokenClient {
     pub(crate) budget: Budget,
     cluster: ClusterId,
     used_at: Cell<Instant>,
+    /// When [`TokenClient::is_cluster_replaced`] has last looked.
+    checked_at: Cell<Instant>,
     hosted: RefCell<Option<(Instant, Classes)>>,
 }
 
@@ -75,7 +80,7 @@ pub(crate) struct Classes {
 impl Tokens {
     pub(crate) fn new(bootstrap: Bootstrap) -> Self {
         let checks = Semaphore::new(CHECKS_MAX);
-        Self { bootstrap, accepted: RefCell::default(), checks, cluster: Cell::new(None) }
+        Self { bootstrap, accepted: RefCell::default(), checks, cluster: KnownCluster::default() }
     }
 
     /// Returns the client for the token of a request. The replicas check a new token.
@@ -98,16 +103,21 @@ impl Tokens {
     async fn check(&self, text: &str) -> Result<Rc<TokenClient>, Problem> {
         let token: Token = text.parse().map_err(|error| ProblemKind::InvalidToken.with(error))?;
         if let Some(known) = self.find(&token) {
-            return Ok(known);
+            match known.is_cluster_replaced().await {
+                Ok(false) => return Ok(known),
+                Ok(true) => {}
+                Err(problem) => return Err(self.forget_if_invalid(&token, problem)),
+            }
         }
         let permit = timeout(CONNECT_TIMEOUT, self.checks.acquire()).await;
         let _permit = permit.map_err(|_| {
             ProblemKind::Unavailable.with("too many new tokens wait for their check")
         })?;
         let bootstrap = self.bootstrap.with_token(token.clone());
-        let (client, cluster) = connect(origin(None, "concoord gateway"), &bootstrap).await?;
-        check_cluster(self.cluster.get().unwrap_or(cluster), cluster)?;
-        self.cluster.set(Some(cluster));
+        let (client, view) = connect(origin(None, "concoord gateway"), &bootstrap).await?;
+        let cluster = view.cluster;
+        self.cluster.follow(view, &bootstrap).await?;
+        self.accepted.borrow_mut().retain(|_, known| known.cluster == cluster);
 
         // A concurrent request with the same token may have connected in the meantime.
         if let Some(known) = self.find(&token) {
@@ -117,14 +127,14 @@ impl Tokens {
         if accepted.len() >= TOKENS_MAX {
             return Err(ProblemKind::Quota.with(format!("{TOKENS_MAX} other tokens are in use")));
         }
-        let used_at = Instant::now().into();
         let new = TokenClient {
             token,
             bootstrap,
             client,
             budget: Budget::new(),
             cluster,
-            used_at,
+            used_at: Instant::now().into(),
+            checked_at: Instant::now().into(),
             hosted: None.into(),
         };
         Ok(Rc::clone(accepted.entry(new.token.wire().into()).or_insert_with(|| Rc::new(new))))
@@ -136,9 +146,12 @@ impl Tokens {
         Some(known)
     }
 
-    /// Forgets a token that the replicas no longer accept.
-    pub(crate) fn remove(&self, token: &Token) {
-        self.accepted.borrow_mut().remove(token.wire());
+    /// Forgets a token if the problem is that the replicas no longer accept it. Returns the problem.
+    pub(crate) fn forget_if_invalid(&self, token: &Token, problem: Problem) -> Problem {
+        if problem.kind == ProblemKind::InvalidToken {
+            self.accepted.borrow_mut().remove(token.wire());
+        }
+        problem
     }
 
     /// Closes the connections that no request has used for a while.
@@ -152,9 +165,26 @@ impl Tokens {
 impl TokenClient {
     /// Creates another client with this token, for the HTTP client at `peer`.
     pub(crate) async fn connect_for(&self, peer: IpAddr, label: &str) -> Result<Client, Problem> {
-        let (client, cluster) = connect(origin(Some(peer), label), &self.bootstrap).await?;
-        check_cluster(self.cluster, cluster)?;
+        let (client, view) = connect(origin(Some(peer), label), &self.bootstrap).await?;
+        if view.cluster != self.cluster {
+            return Err(two_clusters(self.cluster, view.cluster));
+        }
         Ok(client)
+    }
+
+    /// Whether the client finds only replicas of another cluster, as after a restore.
+    async fn is_cluster_replaced(&self) -> Result<bool, Problem> {
+        if self.checked_at.get().elapsed() < REPLACEMENT_INTERVAL {
+            return Ok(false);
+        }
+        self.checked_at.set(Instant::now());
+        if self.client.health().await.is_some_and(|it| it.state == SessionState::Connected) {
+            return Ok(false);
+        }
+        match self.client.status().await {
+            Err(concoord::Error::Refused(_)) => Ok(true),
+            status => status.map(|_| false).map_err(unavailable),
+        }
     }
 
     pub(crate) async fn classes(&self) -> Result<Classes, Problem> {
@@ -257,23 +287,13 @@ fn origin(peer: Option<IpAddr>, program: &str) -> Origin {
     Origin { host, program: program.into(), ..Origin::default() }
 }
 
-async fn connect(origin: Origin, bootstrap: &Bootstrap) -> Result<(Client, ClusterId), Problem> {
+async fn connect(origin: Origin, bootstrap: &Bootstrap) -> Result<(Client, View), Problem> {
     let options = Options { timeout: CONNECT_TIMEOUT, ..Options::default() };
     let client =
         Client::connect_for(origin, bootstrap.clone(), options).await.map_err(unavailable)?;
     let view = client.status().await.map_err(unavailable)?.view;
     let view = view.ok_or_else(|| ProblemKind::Unavailable.with("the replica has no cluster"))?;
-    Ok((client, view.cluster))
-}
-
-fn check_cluster(own: ClusterId, found: ClusterId) -> Result<(), Problem> {
-    if own == found {
-        return Ok(());
-    }
-    Err(ProblemKind::Unavailable.with(format!(
-        "the replicas belong to cluster {found}, and this gateway to {own}: if the cluster was \
-         replaced, restart the gateway"
-    )))
+    Ok((client, view))
 }
 
 /// Converts an error from connecting or from reading the interfaces. The HTTP client's call has not

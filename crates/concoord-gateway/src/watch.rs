@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
-use concoord_json::AsJson;
+use concoord_json::{AsJson, Integers};
 use concoord_protocol::operation::Operation;
+use hyper::http::request::Parts;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::problem::Problem;
+use crate::query::ResultForm;
 use crate::reply::{self, HttpReply};
+use crate::request::{integers, parameters};
 use crate::tokens::TokenClient;
 
 /// Interval of comments in the stream, which keep proxies from closing it.
@@ -26,18 +29,25 @@ static LAST_CALLER: AtomicU64 = AtomicU64::new(0);
 struct HttpWatch {
     token_client: Rc<TokenClient>,
     options: CallOptions,
+    form: ResultForm,
+    integers: Integers,
     timeout: Duration,
 }
 
 /// Starts a watch, and returns the stream of its changes.
 pub(crate) async fn start(
+    head: &Parts,
     token_client: Rc<TokenClient>,
-    object: ObjectName,
+    class: &str,
     timeout: Duration,
 ) -> Result<HttpReply, Problem> {
+    let [name, plain] = parameters(head, ["name", "plain"])?;
+    let (form, integers) = (ResultForm::parse(plain.as_deref())?, integers(head)?);
+    let class = token_client.classes_with(class).await?.find(class)?.class.clone();
+    let object = ObjectName { class, name: name.unwrap_or_default() };
     let thread = Some(LAST_CALLER.fetch_add(1, Ordering::Relaxed) + 1);
     let options = CallOptions { object: Some(object), thread, ..CallOptions::default() };
-    let watch = HttpWatch { token_client, options, timeout };
+    let watch = HttpWatch { token_client, options, form, integers, timeout };
     let step = watch.call(Value::None).await?;
     let (events_tx, events_rx) = mpsc::channel(1);
     spawn_local(async move {
@@ -45,7 +55,7 @@ pub(crate) async fn start(
             () = events_tx.closed() => {}
             () = keep_alive(&events_tx) => {}
             Err(problem) = watch.forward(step, &events_tx) => {
-                let event = format!("event: error\ndata: {}\n\n", problem.to_json());
+                let event = format!("event: error\ndata: {}\n\n", problem.to_json(integers));
                 drop(events_tx.send(event.into()).await);
             }
         }
@@ -85,8 +95,8 @@ impl HttpWatch {
                     // Most changes are tuples, which are simpler to read as arrays.
                     let change =
                         if let Value::Tuple(items) = change { Value::List(items) } else { change };
-                    let data =
-                        format!(r#"{{"step":{},"change":{}}}"#, AsJson(&step), AsJson(&change));
+                    let change = self.integers.apply(self.form.write(&change));
+                    let data = format!(r#"{{"step":{},"change":{change}}}"#, AsJson(&step));
                     events += &format!("event: change\ndata: {data}\n\n");
                 }
             }

@@ -48,25 +48,14 @@ impl HttpCall {
         }
         let (options, method, arguments) = transaction.as_call();
         let (method, arguments) = (method.into(), arguments.clone());
-        Self {
-            options,
-            method,
-            arguments,
-            form,
-            idempotency_key: None,
-            needs_session,
-            _memory: None,
-        }
-        .of_request(head, Some(memory))
+        Ok(Self { options, method, arguments, form, needs_session, _memory: Some(memory) })
     }
 }
 
 fn parse_body(text: &str) -> Result<Vec<InnerCall>, Problem> {
-    concoord_json::count_values(text).map_err(|error| ProblemKind::BadRequest.with(error))?;
-    let Body { calls } = serde_json::from_str(text).map_err(|error| {
-        let example = r#"{"calls": [{"class": "Counter", "name": "a", "method": "get"}]}"#;
-        ProblemKind::BadRequest.with(format!("{error}: write a body such as {example}"))
-    })?;
+    let example = r#"{"calls": [{"class": "Counter", "name": "a", "method": "get"}]}"#;
+    let body = concoord_json::parse(text, |it| format!("{it}: write a body such as {example}"));
+    let Body { calls } = body.map_err(|text| ProblemKind::BadRequest.with(text))?;
     if calls.len() > TRANSACTION_CALLS_MAX {
         return Err(ProblemKind::TooLarge.with(Flaw::TooManyCalls));
     }

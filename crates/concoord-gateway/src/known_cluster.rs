@@ -1,0 +1,51 @@
+//! The cluster that the gateway serves.
+//!
+//! A restored cluster has a new id. Clients refuse it, since they hold state of the old one. The
+//! gateway has only sessions, which end, so it follows. But it never serves two clusters at once: it
+//! stays with the old one while a member of that answers.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use concoord::Bootstrap;
+use concoord::tokio::status_of;
+use concoord_protocol::view::{ClusterId, View};
+use tokio::task::JoinSet;
+
+use crate::problem::{Problem, ProblemKind};
+
+/// How long a member of the old cluster may take to show that it still runs.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The last view that the gateway has seen when it connected.
+#[derive(Default)]
+pub(crate) struct KnownCluster(RefCell<Option<View>>);
+
+impl KnownCluster {
+    /// Makes the cluster of this view the served one, unless another one is, and still runs.
+    pub(crate) async fn follow(&self, found: View, bootstrap: &Bootstrap) -> Result<(), Problem> {
+        let known = self.0.borrow().clone();
+        if let Some(old) = known.filter(|it| it.cluster != found.cluster) {
+            if is_running(&old, bootstrap).await {
+                return Err(two_clusters(old.cluster, found.cluster));
+            }
+            tracing::warn!("cluster {} has replaced cluster {}", found.cluster, old.cluster);
+        }
+        self.0.replace(Some(found));
+        Ok(())
+    }
+}
+
+async fn is_running(view: &View, bootstrap: &Bootstrap) -> bool {
+    let members = view.members.iter().map(|(member, _)| bootstrap.with_address(&member.address));
+    let requests: JoinSet<_> = members.map(|it| status_of(it, STATUS_TIMEOUT)).collect();
+    let answers = requests.join_all().await.into_iter().flatten();
+    answers.filter_map(|status| status.view).any(|it| it.cluster == view.cluster)
+}
+
+pub(crate) fn two_clusters(own: ClusterId, found: ClusterId) -> Problem {
+    ProblemKind::Unavailable.with(format!(
+        "a replica belongs to cluster {found}, and this gateway to {own}: stop the replicas of one \
+         of them, or correct --boot"
+    ))
+}
