@@ -9,7 +9,8 @@ import { poll, read } from "./gateway.js";
 const DENIED_LIFETIME_MS = 60_000;
 
 let classes = [];
-let api;
+/** The OpenAPI document, and the latest request for it: its `promise`, and the `hashes` of the classes. */
+let api, apiRequest;
 
 /** Returns the class with that dotted or short name, as `/v1/classes` describes it. */
 export const findClass = (name) => classes.find((it) => it.class === name || it.short_name === name);
@@ -54,13 +55,21 @@ export function showClasses() {
   );
 }
 
-/** Returns the OpenAPI document. An upgrade may change it, so it is read again after its lifetime. */
-export async function loadApi(signal, lifetimeMs) {
-  if (!api || performance.now() - api.at > lifetimeMs) {
-    api = { ...(await read("openapi.json", {}, signal)), at: performance.now() };
+/** Returns the OpenAPI document. It is large, so it is read again only when a class has changed. */
+export async function loadApi() {
+  await classesLoaded;
+  const hashes = classes.map((it) => it.interface_hash).join();
+  // Pages share the request, so none of them may abort it.
+  if (apiRequest?.hashes !== hashes) apiRequest = { hashes, promise: read("openapi.json", {}, AbortSignal.any([])) };
+  try {
+    return (api = await apiRequest.promise);
+  } catch (problem) {
+    forgetApi();
+    throw problem;
   }
-  return api;
 }
+
+export const forgetApi = () => (apiRequest = undefined);
 
 const operationOf = (className, method) => api?.paths[`/v1/call/${findClass(className)?.short_name}/${method}`]?.post;
 

@@ -66,7 +66,8 @@ addEventListener("hashchange", () => {
 addEventListener("keydown", (event) => {
   // A key that is held down must not repeat a call.
   if (event.key === "Enter" && event.repeat) event.preventDefault();
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input") || !token()) return;
+  const isTyping = event.target.matches("input, textarea");
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || isTyping || !token()) return;
   event.preventDefault();
   if ($("#search")) $("#search").focus();
   else location.hash = address("objects");

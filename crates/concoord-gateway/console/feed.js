@@ -6,8 +6,6 @@ import { nullFor, read } from "./gateway.js";
 
 /** A replica limits the work for one request, so a page may take several. */
 const REQUESTS_MAX = 10;
-/** How long the names of parameters may be outdated after an upgrade. */
-const NAMES_LIFETIME_MS = 60_000;
 
 /** Returns the newest records that the filter allows. */
 export async function readPage(filter, limit, signal) {
@@ -40,6 +38,6 @@ export async function explain(page, signal) {
   const added = page.records.filter((record) => !("cause" in record));
   for (const { parent } of added) if (parent && !known.has(parent)) known.set(parent, find(parent));
   await Promise.all(added.map(async (record) => (record.cause = await known.get(record.parent))));
-  if (added.length > 0) await loadApi(signal, NAMES_LIFETIME_MS);
+  if (added.length > 0) await loadApi();
   return page;
 }

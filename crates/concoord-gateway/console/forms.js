@@ -1,6 +1,6 @@
 // A form for each method, made from the OpenAPI document.
 
-import { loadApi } from "./classes.js";
+import { forgetApi, loadApi } from "./classes.js";
 import { element, show } from "./dom.js";
 import { explainCall, poll, request } from "./gateway.js";
 import { token, tokenEvents } from "./token.js";
@@ -11,7 +11,7 @@ import { empty, isRepeated, Panel } from "./widgets.js";
 const SESSION_TTL = 90;
 const RENEW_MS = 10_000;
 /** `concoord dev` changes the methods whenever a file is saved. */
-const FORMS_LIFETIME_MS = 4000;
+const REFRESH_MS = 1000;
 /** A longer result would freeze the tab, so it is shown as JSON and cut. */
 const RESULT_CHARS_MAX = 20_000;
 
@@ -21,9 +21,11 @@ let session = null;
 /** Returns the forms for an object. `onCall` runs after each call. */
 export function methodsPanel(object, signal, onCall) {
   const panel = new Panel("Methods");
-  let shown;
+  let shown, shownApi;
   const refresh = async () => {
-    const api = await loadApi(signal, FORMS_LIFETIME_MS);
+    const api = await loadApi();
+    if (api === shownApi) return;
+    shownApi = api;
     const tag = api.tags.find((it) => it["x-class"] === object.class || it.name === object.class);
     const methods = Object.entries(api.paths)
       .filter(([path, { post }]) => tag && post?.tags?.[0] === tag.name && !path.includes("/__"))
@@ -37,7 +39,7 @@ export function methodsPanel(object, signal, onCall) {
     const forms = methods.map((method) => createForm(method, api, send));
     panel.show(tag ? element("div.methods", { key }, forms) : empty("The cluster has no such class."));
   };
-  poll(signal, FORMS_LIFETIME_MS, refresh, (problem) => shown || panel.showProblem(problem));
+  poll(signal, REFRESH_MS, refresh, (problem) => shown || panel.showProblem(problem));
   return panel.node;
 }
 
@@ -45,8 +47,17 @@ function createForm({ path, description, requestBody }, api, send) {
   const schema = requestBody.content["application/json"].schema;
   const isList = schema.type === "array";
   const parameters = Object.entries(isList ? { arguments: { description: "[1, 2]" } } : schema.properties);
+  // An `input` would turn the line breaks of a pasted text into spaces.
   const inputs = parameters.map(([name, { description = "" }]) =>
-    element("input", { name, placeholder: description, required: schema.required?.includes(name) ?? false }),
+    element("textarea", {
+      name,
+      placeholder: description,
+      required: schema.required?.includes(name) ?? false,
+      rows: 1,
+      autocapitalize: "off",
+      spellcheck: false,
+      onkeydown: submitOnEnter,
+    }),
   );
   const output = element("output", {});
   const report = (className, ...content) => show(Object.assign(output, { className }), content);
@@ -75,6 +86,8 @@ function createForm({ path, description, requestBody }, api, send) {
       const json = JSON.stringify(result);
       report("", "→ ", json.length > RESULT_CHARS_MAX ? `${json.slice(0, RESULT_CHARS_MAX)}…` : value(result));
     } catch (error) {
+      // The hash of a class does not cover the types that its annotations name.
+      if (error.errors) forgetApi();
       report("bad", controller.signal.aborted ? "cancelled; the call may have run" : explainCall(error));
     }
     if (document.activeElement === cancel) submit.focus();
@@ -87,6 +100,13 @@ function createForm({ path, description, requestBody }, api, send) {
     element("summary", {}, element("code", {}, element("span.method", {}, method), `(${names})`)),
     form,
   );
+}
+
+/** Enter calls the method. With Shift it begins a new line. */
+function submitOnEnter(event) {
+  if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+  event.preventDefault();
+  if (!event.repeat) event.target.form.requestSubmit();
 }
 
 /** Returns the JSON types that a schema allows. A decimal is better sent as a text. */

@@ -11,10 +11,11 @@ const waitingReads = [];
 
 /** An error of the gateway (RFC 9457), or the lack of an answer. */
 export class Problem extends Error {
-  constructor({ type = "no-answer", detail = "The gateway does not answer.", exception }) {
+  constructor({ type = "no-answer", detail = "The gateway does not answer.", exception, errors }) {
     super(detail);
     this.kind = type.split(":").pop();
     this.exception = exception;
+    this.errors = errors;
     this.isOutage = ["no-answer", "unavailable", "unknown-outcome"].includes(this.kind);
   }
 }
@@ -23,14 +24,17 @@ export class Problem extends Error {
 export const explainCall = ({ kind, message }) =>
   kind === "no-answer" ? `${message} The call may have run.` : message;
 
-/** Sends a request with a token, `sent`. Returns the JSON of the reply, or throws a Problem. */
+/**
+ * Sends a request with a token, `sent`. Returns the JSON of the reply, or throws a Problem. Integers that
+ * JavaScript would round have the form with `$int`.
+ */
 export async function request(method, path, { query = {}, headers = {}, sent = token(), ...options } = {}) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
+  const given = Object.entries({ ...query, ints: "safe" }).filter(([, value]) => value !== undefined && value !== null);
   let response, json;
   try {
     const authorized = { method, headers: { Authorization: `Bearer ${sent}`, ...headers }, ...options };
     response = await fetch(`v1/${path}?${new URLSearchParams(given)}`, authorized);
-    json = JSON.parse(await response.text(), keepLargeIntegers);
+    json = await response.json();
   } catch {
     throw new Problem({});
   }
@@ -38,12 +42,6 @@ export async function request(method, path, { query = {}, headers = {}, sent = t
   const problem = new Problem(json);
   if (problem.kind === "invalid-token" && sent === token()) dropToken(problem.message);
   throw problem;
-}
-
-/** JavaScript would round integers beyond 53 bits. */
-function keepLargeIntegers(_, value, context) {
-  const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
-  return isRounded && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
 }
 
 /** Sends a GET request, as soon as few others are open. */

@@ -74,7 +74,7 @@ export function detailsOf(record) {
     Object: className && [className, " ", element("code", {}, value(name))],
     Token: caller && (caller.token ?? muted("none: the caller has the cluster key")),
     Program: caller && [caller.program, caller.host && ` on ${caller.host}`],
-    Session: caller && JSON.stringify(caller.session),
+    Session: caller && value(caller.session),
     Values: record.cut && "Long ones were cut at “…”.",
   });
 }

@@ -39,7 +39,7 @@ export function value(json) {
   if (json === null) return token("constant", "None");
   if (typeof json === "boolean") return token("constant", json ? "True" : "False");
   if (typeof json === "string") return token("string", quoted(json));
-  if (typeof json === "number" || JSON.isRawJSON?.(json)) return token("number", JSON.stringify(json));
+  if (typeof json === "number") return token("number", JSON.stringify(json));
   if (Array.isArray(json)) return ["[", all(json), "]"];
   const entries = Object.entries(json);
   const [form, content] = entries.length === 1 ? entries[0] : [];

@@ -256,6 +256,45 @@ def test_texts_of_users_stay_text_and_forms_call_the_object_of_the_page(
     until(lambda: api.ask("GET", "locks") == [])
 
 
+def test_form_keeps_line_breaks_and_large_integers(api: Api, page: Page) -> None:
+    # Older browsers lack this, and `JSON.parse` then rounds.
+    page.add_init_script("delete JSON.rawJSON")
+    page.goto(object_address("bank.Account", "exact"))
+    page.reload()
+    page.get_by_text("open(owner, balance)").click()
+    form = page.locator("details[open]")
+    form.get_by_label("owner").fill("Ada\n")
+    page.keyboard.press("Shift+Enter")
+    page.keyboard.type("a/b")
+    page.keyboard.press("Tab")
+    page.keyboard.type(f"{2**63 - 1}\n")
+    expect(form.locator("output")).to_have_text("→ None")
+    assert api.ask("GET", "call/Account/__str__?name=exact") == f"Ada\n\na/b has {2**63 - 1}"
+    call(api, "exact", "deposit", -2)
+    expect(rows(panel(page, "History")).first).to_contain_text(f"→ {2**63 - 3}")
+    expect(node(page, "balance")).to_contain_text(str(2**63 - 3))
+
+
+@pytest.mark.long
+def test_openapi_document_is_read_again_only_when_a_class_changes(api: Api) -> None:
+    with console(api.url) as page:
+        page.clock.install()
+        urls: list[str] = []
+        page.on("request", lambda request: urls.append(request.url))
+        page.goto(f"/#token={api.token}")
+        page.goto(object_address("bank.Account", "page-01"))
+        expect(panel(page, "Methods")).to_contain_text("deposit(amount)")
+        for _ in range(3):
+            with page.expect_response("**/v1/classes?*"):
+                page.clock.run_for(3000)
+        assert sum("openapi.json" in url for url in urls) == 1
+
+        classes = [it | {"interface_hash": "new"} for it in api.ask("GET", "classes")]
+        page.route("**/v1/classes?*", lambda route: route.fulfill(json=classes))
+        with page.expect_request("**/v1/openapi.json?*"):
+            page.clock.run_for(3000)
+
+
 def test_double_click_and_held_key_call_once(api: Api, page: Page) -> None:
     page.goto(object_address("bank.Account", "once"))
     page.get_by_text("deposit(amount)").click()
