@@ -1,0 +1,115 @@
+//! What a replica keeps in its data folder, or in memory if it has none.
+
+use std::io;
+use std::rc::Rc;
+
+use concoord_core::format::durable::Recovered;
+use concoord_core::journal::CrashRecord;
+use concoord_core::replica::Replica;
+use concoord_protocol::address::Address;
+use concoord_protocol::view::ReplicaId;
+use concoord_store::Store;
+
+use crate::history::History;
+use crate::hosting::crash_file;
+use crate::node::config::ReplicaConfig;
+use crate::node::inbox::Inbox;
+use crate::node::run_error::RunError;
+use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, StoreThread};
+
+/// The data folder of a durable replica. It outlives the incarnations of the replica.
+#[derive(Default)]
+pub(super) struct Disk(pub(super) Option<Storage>);
+
+impl Disk {
+    /// Opens the data folder at the first start. Returns the persisted state, if there is any.
+    pub(super) fn open(&mut self, config: &ReplicaConfig) -> Result<Option<Recovered>, RunError> {
+        let Some(folder) = &config.data_dir else { return Ok(None) };
+        if self.0.is_some() {
+            // An earlier incarnation opened the folder and has discarded its state.
+            return Ok(None);
+        }
+        let owner =
+            FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
+        let (storage, recovered) = Storage::open(folder, owner)?;
+        self.0 = Some(storage);
+        Ok(recovered)
+    }
+
+    /// Starts the thread of the store. Without a data folder, each incarnation has a new store.
+    pub(super) fn start_store(
+        &self,
+        history: Option<&History>,
+        inbox: &Inbox,
+    ) -> io::Result<StoreThread> {
+        let Some(storage) = &self.0 else {
+            return StoreThread::start(Store::in_memory(), || {}, |_| {}, inbox.clone());
+        };
+        // After a checkpoint, no restart produces the records before it again.
+        let sync = history.map(History::syncer);
+        let prepare = move || sync.iter().for_each(|sync| sync());
+        StoreThread::start(storage.store().clone(), prepare, storage.truncator(), inbox.clone())
+    }
+
+    pub(super) fn start_history(&self, config: &ReplicaConfig) -> io::Result<Option<Rc<History>>> {
+        let limit = if config.object.witness { Some(0) } else { config.history_bytes };
+        Ok(History::start(self.0.as_ref().map(Storage::history), limit)?.map(Rc::new))
+    }
+
+    pub(super) fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
+        self.0.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
+    }
+
+    /// Returns the id of the replica. Without a data folder, each incarnation has a new one.
+    pub(super) fn replica_id(&self) -> io::Result<ReplicaId> {
+        match &self.0 {
+            Some(storage) => Ok(storage.replica()),
+            None => Ok(ReplicaId(random()?)),
+        }
+    }
+
+    /// Returns where the state of the replica is stored: a folder, or `memory`.
+    pub(super) fn location(&self) -> String {
+        let Some(storage) = &self.0 else { return "memory".into() };
+        let path = storage.path();
+        std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
+    }
+
+    /// Logs what was found in the data folder, if there is one.
+    pub(super) fn describe(&self, replica: &Replica) {
+        if self.0.is_none() {
+            return;
+        }
+        let location = self.location();
+        match replica.status_without_digest().view {
+            Some(view) => {
+                let index = replica.applied();
+                tracing::info!("data folder {location}: entry {index} of cluster {}", view.cluster);
+            }
+            None => tracing::info!("data folder {location}: it holds no state yet"),
+        }
+    }
+
+    /// Opens the record of calls that kill the replica. Without a data folder, it records nothing.
+    pub(super) fn crash_record(&self, replica: &Replica) -> CrashRecord {
+        let Some(storage) = &self.0 else { return CrashRecord::default() };
+        let boot = concoord_os::own_identity().map(|process| process.boot).unwrap_or_default();
+        crash_file::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
+    }
+
+    pub(super) fn storage(&self) -> &Storage {
+        self.0.as_ref().expect("only a durable replica asks for this")
+    }
+
+    /// Returns the next storage event. Without a data folder, it never returns.
+    pub(super) async fn next(&mut self) -> StorageEvent {
+        match &mut self.0 {
+            Some(storage) => storage.next().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+pub(super) fn random() -> io::Result<u64> {
+    getrandom::u64().map_err(io::Error::other)
+}

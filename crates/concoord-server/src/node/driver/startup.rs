@@ -1,0 +1,191 @@
+//! Creates one incarnation of the replica, and the components around it.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use concoord_core::format::durable::{Recovered, Snapshot};
+use concoord_core::replica::{Config, Hosting, QuotaConfig, Replica};
+use concoord_protocol::address::Address;
+use concoord_protocol::code::Code;
+use concoord_protocol::view::Member;
+
+use super::Driver;
+use super::disk::{Disk, random};
+use super::name_lookup::look_up;
+use crate::fail_point::maybe_abort;
+use crate::history::HistoryReaders;
+use crate::hosting::local_code;
+use crate::hosting::worker_switch::WorkerSwitch;
+use crate::net::endpoint::Endpoint;
+use crate::node::config::{
+    Backup, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
+};
+use crate::node::default_quotas::default_quotas;
+use crate::node::inbox::Inbox;
+use crate::node::process_watch::{ProcessWatch, own_process};
+use crate::node::replica_handle::ReplicaHandle;
+use crate::node::run_error::RunError;
+use crate::node::test_clock::TestClock;
+use crate::observe::metrics::Metrics;
+use crate::storage::{StoreThread, stored_class, was_rebuilt};
+use crate::task::Task;
+
+impl Driver {
+    pub(super) async fn start(
+        endpoint: &Endpoint,
+        config: &ReplicaConfig,
+        disk: &mut Disk,
+        mut bootstrap: Vec<Address>,
+        backup: Option<Backup>,
+    ) -> Result<Self, RunError> {
+        let process = own_process().filter(|_| !config.hides_process);
+        // The tasks that start here post events, which the first turn handles.
+        let inbox = Inbox::default();
+        let has_cluster = !bootstrap.is_empty()
+            || config.join_names.is_some()
+            || config.data_dir.as_deref().and_then(stored_class).is_some();
+        let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
+        let local_code = Arc::clone(&hosting.code);
+        let is_first = disk.0.is_none();
+        let recovered = disk.open(config)?;
+        if recovered.is_some() && backup.is_some() {
+            let text = "the data folder holds a replica already: name an empty one with \
+                        --data-dir, or start that replica with `concoord replica`";
+            return Err(RunError::Stopped(text.into()));
+        }
+        let history = disk.start_history(config)?;
+        let store = disk.start_store(history.as_deref(), &inbox)?;
+        let restore = restore(backup, config, &local_code, &store).await?;
+        if let (Some(storage), None) = (&disk.0, &recovered) {
+            // If this replica has discarded its state, it must join its cluster again, not create another.
+            bootstrap.extend_from_slice(storage.rejoin());
+        }
+        if must_join_founders(config, &hosting) {
+            bootstrap.extend_from_slice(&config.founders);
+        }
+        let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
+        let keeps_history = history.is_some();
+        let core = Config { bootstrap, restore, keeps_history, ..core_config(config, member)? };
+        let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
+        if is_first {
+            disk.describe(&replica);
+        }
+
+        let crash_record = Rc::new(RefCell::new(disk.crash_record(&replica)));
+        let spec = config.object.worker.clone();
+        let replica = Rc::new(RefCell::new(replica));
+        let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
+        let metrics = Rc::new(Metrics::new(handle.clone(), history.clone()));
+        let readers =
+            HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
+        let (clients, peers, acceptor) =
+            endpoint.attach(&handle, &inbox, &metrics, &store.shared, readers)?;
+        let names = config.join_names.clone();
+        let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
+        Ok(Self {
+            replica,
+            clients,
+            peers,
+            processes: ProcessWatch::new(process, inbox.clone()),
+            workers: WorkerSwitch::new(
+                spec,
+                store.shared.clone(),
+                inbox.clone(),
+                worker,
+                Rc::clone(&crash_record),
+            ),
+            store,
+            history,
+            crash_record,
+            local_code,
+            inbox,
+            dns: Rc::clone(&endpoint.dns),
+            audit: Rc::clone(&endpoint.audit),
+            metrics,
+            started: Instant::now(),
+            test_clock: TestClock::from_environment(),
+            _acceptor: acceptor,
+            _name_lookup: lookup,
+        })
+    }
+}
+
+/// Returns this replica as a member, without its process.
+fn own_member(endpoint: &Endpoint, config: &ReplicaConfig, disk: &Disk) -> io::Result<Member> {
+    Ok(Member {
+        durable: disk.0.is_some(),
+        learner: config.learner,
+        witness: config.object.witness,
+        domain: endpoint.dns.domain.clone(),
+        ..Member::new(disk.replica_id()?, config.advertise.clone())
+    })
+}
+
+/// Returns the state of a backup, with its tables in the store.
+async fn restore(
+    backup: Option<Backup>,
+    config: &ReplicaConfig,
+    local_code: &Code,
+    store: &StoreThread,
+) -> Result<Option<Snapshot>, RunError> {
+    let Some(backup) = backup else { return Ok(None) };
+    let migrated = local_code::migrate_backup(backup, &config.object, local_code, &store.shared);
+    migrated.await.map(Some).map_err(|error| RunError::Stopped(error.to_string()))
+}
+
+/// A founder can only join if it has no class, or if it has belonged to a cluster.
+fn must_join_founders(config: &ReplicaConfig, hosting: &Hosting) -> bool {
+    let has_class =
+        hosting.classes.get(&hosting.default_class).is_some() || !hosting.code.is_empty();
+    !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt)
+}
+
+/// Creates the replica from its persisted state, or a new one if there is none. If it is `joining`,
+/// a new replica waits for the addresses of members, and never starts a cluster.
+fn create_replica(
+    config: Config,
+    hosting: Hosting,
+    recovered: Option<Recovered>,
+    joining: bool,
+) -> Result<Replica, RunError> {
+    if let Some(recovered) = recovered {
+        maybe_abort("driver::recover");
+        return Replica::recover(config, hosting, recovered)
+            .map_err(|error| RunError::Stopped(error.to_string()));
+    }
+    let replica = Replica::new(config, hosting);
+    Ok(if joining { replica.joining() } else { replica })
+}
+
+/// Returns the configuration of the core, without replicas to join and without a state to restore.
+fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
+    let mut session_secret = [0; 32];
+    getrandom::fill(&mut session_secret).map_err(io::Error::other)?;
+    Ok(Config {
+        session_secret,
+        member,
+        bootstrap: Vec::new(),
+        founders: config.founders.clone(),
+        restore: None,
+        seed: random()?,
+        tick: TICK,
+        election_timeout: ELECTION_TIMEOUT,
+        heartbeat: HEARTBEAT,
+        session_timeout: config.session_timeout,
+        dead_timeout: config.dead_timeout,
+        removes_durable: config.removes_durable,
+        snapshot_bytes: config.snapshot_bytes,
+        disk_timeout: DISK_TIMEOUT,
+        worker_timeout: config.object.worker.diagnosis_timeout(),
+        refused_is_dead: config.refused_is_dead,
+        greeting: GREETING,
+        keeps_history: false,
+        quotas: QuotaConfig {
+            chosen: config.quotas,
+            defaults: default_quotas(config.data_dir.as_deref())?,
+        },
+    })
+}
