@@ -1,4 +1,4 @@
-//! `concoord objects history`: shows who has changed objects, the oldest record first.
+//! `concoord objects history`: shows which client changed objects, the oldest record first.
 
 mod history_source;
 mod history_table;

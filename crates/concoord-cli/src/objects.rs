@@ -47,7 +47,7 @@ enum Action {
     Exists(Object),
     /// Show an object with its holders, waiters and timers, or its state
     Show(Show),
-    /// Show who has changed an object, when, and with which outcome
+    /// Show which client changed an object, when, and with which outcome
     History(history_command::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     Remove(Object),

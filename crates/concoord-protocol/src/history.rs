@@ -1,4 +1,4 @@
-//! The records of the history, which says who has changed an object, when, and how.
+//! The records of the history, which says which client changed an object, when, and how.
 //!
 //! Each replica derives them from the entries that it applies, so their positions are equal on all
 //! replicas. They are no part of the replicated state. A record is decoded without copying.

@@ -1,4 +1,4 @@
-//! The history: who has changed an object, when, and with which outcome.
+//! The history: which client changed an object, when, and with which outcome.
 //!
 //! ```no_run
 //! use concoord::history::Query;

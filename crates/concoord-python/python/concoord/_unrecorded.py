@@ -16,8 +16,8 @@ F = TypeVar("F", bound="Callable[..., Any]")
 def unrecorded(target: F) -> F:
     """Keep the arguments, results and exception texts of a method out of the history.
 
-    The history still shows who has called it, and when. The mark also covers what the method calls
-    through `concoord.get`, and methods that override it. On a class, it marks all methods.
+    The history still shows which client called it, and when. The mark also covers what the method
+    calls through `concoord.get`, and methods that override it. On a class, it marks all methods.
 
     Clients that `watch` the object still get the arguments.
     """

@@ -21,7 +21,7 @@ def history(
     limit: int | None = None,
     follow: bool = False,
 ) -> History:
-    """Return who has changed the object of a proxy, for `for` or `async for`, newest first.
+    """Return which client changed a proxy's object, for `for` or `async for`, newest first.
 
     >>> for record in concoord.history(alice, since=timedelta(hours=1)):
     ...     print(record.time, record.method, record.args, record.value)
