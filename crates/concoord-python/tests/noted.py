@@ -14,6 +14,9 @@ class Door:
     def acquire(self, _concoord_command):
         return self.lock.acquire(_concoord_command)
 
+    def await_end(self, session):
+        concoord.call_when_lost(session, "take", session)
+
     def take(self, value):
         pass
 

@@ -9,9 +9,13 @@ import re
 import subprocess
 import time
 
+import frames
 from dev import CONCOORD
+from frames import WorkerProcess
+from test_stored_objects import call, continued, look
 
 import concoord
+from concoord._host.inspection import HELD_MAX
 from concoord.aio.schedule import Schedule as AwaitedSchedule
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
@@ -75,3 +79,27 @@ def test_holders_of_hosted_objects_are_named_and_listed_in_pages(tmp_path, monke
                 assert re.search(rf"holds +\S+ +{os.getpid()} ", run(*words))
         assert schedule.holders() == []
         assert "must return a dict of sessions and times" in cluster.replicas[0].log
+
+
+def test_page_of_held_objects_reads_little_more_than_it_shows(monkeypatch) -> None:
+    door, names = "noted.Door", [f"{it:04}" for it in range(1000)]
+    with WorkerProcess(door) as old:
+        old.apply(*(call(name, "acquire", session=2, of=door) for name in names[1::2]))
+        old.apply(*(call(name, "await_end", 3, of=door) for name in names[::2]))
+        old.snapshot()
+    step, listed = frames._step, []
+
+    def held_after(*call) -> bytes:
+        """Encode a `HostedStep::Query` with a `Query::Held`."""
+        return b"\x09" + step(*call)[1:] + b"\x06\x01" + frames.text(door) + frames.text("0499")
+
+    with continued(old, door) as worker:
+        answer = worker.store._answer
+        monkeypatch.setattr(frames, "_step", held_after)
+        monkeypatch.setattr(
+            worker.store, "_answer", lambda it: listed.append(answer(it)) or listed[-1]
+        )
+        shown = [it["name"] for it in look(worker, "", of=door)]
+    assert shown == names[501::2][:HELD_MAX]
+    assert [key[1:].decode() for key in worker.store.read if key[:1] == b"o"] == shown
+    assert len(re.findall(rb"l\d{4}", b"".join(listed))) < 3 * HELD_MAX

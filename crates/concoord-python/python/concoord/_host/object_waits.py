@@ -110,6 +110,14 @@ class ObjectWaits(Waits):
         """Return whether the end of any session concerns the object."""
         return bool(self._parked or self._owned or self._lost)
 
+    def has_owned(self) -> bool:
+        """Return whether a session owns one of the object's locks."""
+        return bool(self._owned)
+
+    def has_lost_calls(self) -> bool:
+        """Return whether a call of `call_when_lost` is pending."""
+        return bool(self._lost)
+
     def sessions(self) -> Iterator[tuple[int, int]]:
         """Yield each such session: with the number of a parked call, or with 0."""
         yield from self._parked

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import heapq
+import itertools
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import inspection
@@ -9,10 +11,12 @@ from concoord._host import waits as _waits
 from concoord._host.host import Host
 from concoord._host.object_waits import OWN
 from concoord._host.objects import Objects
-from concoord._host.records import OBJECT, SESSION, SESSION_KEY, Loaded
+from concoord._host.records import LOCKED, LOST_CALL, OBJECT, Loaded
 from concoord._json.results import plain_outcome
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from concoord._concoord import Records
     from concoord._host.classes import Classes
     from concoord._host.due_objects import DueObjects
@@ -55,6 +59,22 @@ class RecordHost(Host):
         start = b"" if after is None else OBJECT + after.encode() + b"\0"
         return self._objects.names(class_name, start, count, prefix)
 
+    def _may_be_held(self, class_name: str, after: str | None) -> Iterator[str]:
+        """Return the names of the objects that may have holders, in order. It reads on demand."""
+
+        def stored(index: bytes) -> Iterator[str]:
+            start = b"" if after is None else index + after.encode() + b"\0"
+            return (key[1:].decode() for key in self._objects.stored_keys(class_name, index, start))
+
+        declares = hasattr(self._classes[class_name].cls, inspection.HOLDERS_HOOK)
+        changed = (name for of, name in self._with_sessions if of == class_name)
+        names = heapq.merge(
+            sorted(name for name in changed if after is None or name > after),
+            stored(LOCKED),
+            stored(LOST_CALL) if declares else (),
+        )
+        return (name for name, _ in itertools.groupby(names))
+
     def count(self, class_name: str) -> int:
         """Return the number of objects of a class."""
         return self._objects.header(class_name).count
@@ -70,13 +90,14 @@ class RecordHost(Host):
     def show_held(self, after: Key | None) -> list[dict[str, Any]]:
         """Return the next objects that have holders. The end of a session concerns each of them."""
         self._leave()
-        keys = set(self._with_sessions)
-        for class_name in self._classes:
-            stored = self._objects.stored_keys(class_name, SESSION)
-            owned = (key for key in stored if not SESSION_KEY.unpack_from(key)[2])
-            keys.update((class_name, key[SESSION_KEY.size :].decode()) for key in owned)
+        first, last_name = after or ("", None)
+        keys = (
+            (class_name, name)
+            for class_name in sorted(it for it in self._classes if it >= first)
+            for name in self._may_be_held(class_name, last_name if class_name == first else None)
+        )
         page: list[dict[str, Any]] = []
-        for key in sorted(it for it in keys if after is None or it > after):
+        for key in keys:
             if (shown := self.show_waits(key, 0)) and shown["holders"]:
                 parties = {role: shown[role] for role in ("holders", "waiters")}
                 page.append(

@@ -5,6 +5,8 @@ Each class has a table in the store, with these keys:
     o name                    the object, with its parked calls, timers and owned locks
     d time name               index: the first timer of the object is due then; one for each clock
     s session sequence name   index: this call is parked there, or (0) the session owns something
+    l name                    index: a session owns one of its locks
+    c name                    index: it has a pending call of `call_when_lost`
     h                         the `Header` of the class
 
 Numbers have eight bytes and are big-endian, so that keys are in their order.
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from concoord._host.classes import HostedClass
 
 OBJECT, DUE, SESSION, HEADER = b"o", b"d", b"s", b"h"
+LOCKED, LOST_CALL = b"l", b"c"
 
 DUE_KEY, SESSION_KEY = struct.Struct(">cQ"), struct.Struct(">cQQ")
 
@@ -97,6 +100,10 @@ class Loaded:
             return NO_KEYS
         keys = {SESSION_KEY.pack(SESSION, *call) + name for call in self.waits.sessions()}
         keys.update(DUE_KEY.pack(DUE, timer.due) + name for timer in timers)
+        if self.waits.has_owned():
+            keys.add(LOCKED + name)
+        if self.waits.has_lost_calls():
+            keys.add(LOST_CALL + name)
         return frozenset(keys)
 
     def has_sets(self) -> bool:
