@@ -3,7 +3,7 @@
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, HashCompressor};
 use domain::base::opt::{Opt, OptRecord};
-use domain::base::{Message, MessageBuilder};
+use domain::base::{Message, MessageBuilder, RecordSection};
 
 use super::zone::Found;
 use super::{DATAGRAM_BYTES_MAX, Zone};
@@ -42,23 +42,26 @@ impl<'a> Query<'a> {
         if message.header().qr() {
             return None;
         }
-        if message.header().opcode() != Opcode::QUERY {
-            return Some(Self { message, edns: None, error: Some(OptRcode::NOTIMP) });
-        }
         let counts = message.header_counts();
-        if counts.qdcount() != 1 || counts.ancount() != 0 || counts.nscount() != 0 {
-            return Some(Self { message, edns: None, error: Some(OptRcode::FORMERR) });
-        }
-        let mut records = message.additional().ok()?.limit_to::<Opt<_>>();
-        let edns = records.next().transpose().ok()?.map(OptRecord::from);
-        // A query has at most one OPT record, and only version 0 exists (RFC 6891, 6.1).
-        let error = if records.next().is_some() {
+        let error = if message.header().opcode() != Opcode::QUERY {
+            Some(OptRcode::NOTIMP)
+        } else if counts.qdcount() != 1 || counts.ancount() != 0 || counts.nscount() != 0 {
             Some(OptRcode::FORMERR)
-        } else if edns.as_ref().is_some_and(|edns| edns.version() > 0) {
-            Some(OptRcode::BADVERS)
         } else {
             None
         };
+        // An error also has an OPT record if the query has one. Otherwise the sender would conclude
+        // that this server has no EDNS (RFC 6891, 6.1.1 and 7).
+        let records = message.additional().map(RecordSection::limit_to::<Opt<_>>);
+        let first = records.and_then(|mut rest| Ok((rest.next().transpose()?, rest)));
+        let Ok((edns, mut rest)) = first else {
+            return error.map(|error| Self { message, edns: None, error: Some(error) });
+        };
+        let edns = edns.map(OptRecord::from);
+        // A query has at most one OPT record, and only version 0 exists (RFC 6891, 6.1).
+        let error = error
+            .or_else(|| rest.next().map(|_| OptRcode::FORMERR))
+            .or_else(|| edns.as_ref().filter(|it| it.version() > 0).map(|_| OptRcode::BADVERS));
         Some(Self { message, edns, error })
     }
 

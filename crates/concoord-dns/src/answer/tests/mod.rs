@@ -193,6 +193,27 @@ fn only_queries_are_answered_and_invalid_ones_get_an_error() {
     assert_eq!(rcode(&packet), Some(Rcode::FORMERR), "two OPT records");
 }
 
+#[test]
+fn error_has_an_opt_record_if_its_query_has_one() {
+    for (packet, has_opt) in [(query(DOMAIN, Rtype::A), true), (plain(DOMAIN, Rtype::A), false)] {
+        let question = &plain(DOMAIN, Rtype::A)[12..];
+        let with_questions = |count: u8| {
+            let rest = &packet[12 + question.len()..];
+            [&packet[..5], &[count], &packet[6..12], &question.repeat(count.into()), rest].concat()
+        };
+        let mut update = packet.clone();
+        update[2] = 0x28;
+        for (packet, code) in [
+            (update, Rcode::NOTIMP),
+            (with_questions(0), Rcode::FORMERR),
+            (with_questions(2), Rcode::FORMERR),
+        ] {
+            let answer = ask(&zone(1), &packet);
+            assert_eq!((answer.header().rcode(), answer.opt().is_some()), (code, has_opt));
+        }
+    }
+}
+
 /// Random bytes, and queries with some bytes changed: none panics, and no answer is large enough to
 /// help to flood others.
 #[test]
