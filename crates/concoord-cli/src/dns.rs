@@ -1,11 +1,13 @@
-//! `concoord dns zone`: prints the DNS records of a cluster.
+//! `concoord dns`: prints the DNS records of a cluster, or checks their delegation.
 
 use std::time::Duration;
 
 use concoord_dns::{Zone, parse_domain};
+use concoord_protocol::message::Status;
 use concoord_protocol::view::{Member, View};
 
 use super::cluster_options::ClusterOptions;
+use super::dns_check;
 use super::dns_options::{DNS_TTL, ttl};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::say;
@@ -18,6 +20,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Command {
     /// Print the records of a cluster as a zone file
     Zone(ZoneOptions),
+    /// Check that resolvers find the name servers of a domain, and that these agree
+    Check(dns_check::Options),
 }
 
 #[derive(Debug, clap::Args)]
@@ -33,14 +37,27 @@ pub(crate) struct ZoneOptions {
     dns_ttl: u32,
 }
 
-pub(crate) fn run(Command::Zone(options): &Command) -> Result<(), Failure> {
-    let status = first(&options.cluster.bootstrap(), STATUS_TIMEOUT)?;
-    let not_ready = || Failure::new(Exit::NotReady, reason(&status));
-    let view = &mut status.view.clone().ok_or_else(not_ready)?;
-    for (Member { address, .. }, _) in &mut view.members {
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Zone(options) => print_zone(options),
+        Command::Check(options) => dns_check::run(options),
+    }
+}
+
+/// Returns the status of a cluster, with IP addresses in place of the names of its members.
+pub(crate) fn status_with_addresses(cluster: &ClusterOptions) -> Result<Status, Failure> {
+    let mut status = first(&cluster.bootstrap(), STATUS_TIMEOUT)?;
+    for (Member { address, .. }, _) in status.view.iter_mut().flat_map(|view| &mut view.members) {
         let found = concoord::resolve(address, STATUS_TIMEOUT);
         *address = found.map_err(|error| Failure::failed(format!("{address}: {error}")))?.into();
     }
+    Ok(status)
+}
+
+fn print_zone(options: &ZoneOptions) -> Result<(), Failure> {
+    let status = status_with_addresses(&options.cluster)?;
+    let not_ready = || Failure::new(Exit::NotReady, reason(&status));
+    let view = status.view.as_ref().ok_or_else(not_ready)?;
     let domain = match &options.domainname {
         Some(domain) => domain.clone(),
         None => domain_of(view)?,

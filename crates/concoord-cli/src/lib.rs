@@ -17,6 +17,8 @@ mod dev;
 #[cfg(feature = "dns")]
 mod dns;
 #[cfg(feature = "dns")]
+mod dns_check;
+#[cfg(feature = "dns")]
 mod dns_options;
 mod events_command;
 mod exit;
@@ -42,6 +44,8 @@ mod rebuild;
 mod replica;
 mod replica_connection;
 #[cfg(feature = "route53")]
+mod route53;
+#[cfg(feature = "route53")]
 mod route53_keys;
 mod runtime;
 mod signals;
@@ -62,10 +66,11 @@ use exit::{EXIT_CODES, Failure};
 use output::note;
 
 /// The subcommands that a build may lack, each with its Cargo feature.
-const OPTIONAL_COMMANDS: [(&str, &str); 5] = [
+const OPTIONAL_COMMANDS: [(&str, &str); 6] = [
     ("dev", "gateway"),
     ("dns", "dns"),
     ("gateway", "gateway"),
+    ("route53", "route53"),
     ("route53id", "route53"),
     ("route53key", "route53"),
 ];
@@ -144,6 +149,10 @@ enum Command {
     Logger(logger::Options),
     /// Clear a damaged data folder, so that the replica fetches its state from the other members
     Rebuild(rebuild::Options),
+    /// Compare, write or delete the records of a domain in Amazon Route 53
+    #[command(subcommand)]
+    #[cfg(feature = "route53")]
+    Route53(route53::Command),
     /// Store the AWS access key id that replicas use for Route 53
     #[command(name = "route53id")]
     #[cfg(feature = "route53")]
@@ -152,7 +161,7 @@ enum Command {
     #[command(name = "route53key")]
     #[cfg(feature = "route53")]
     Route53Key(route53_keys::Key),
-    /// Print the DNS records of a cluster
+    /// Print the DNS records of a cluster, or check their delegation
     #[command(subcommand)]
     #[cfg(feature = "dns")]
     Dns(dns::Command),
@@ -237,6 +246,8 @@ fn run(
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
         Some(Command::Logger(options)) => logger::run(&options),
         Some(Command::Rebuild(options)) => rebuild::run(&options),
+        #[cfg(feature = "route53")]
+        Some(Command::Route53(command)) => route53::run(&command),
         #[cfg(feature = "route53")]
         Some(Command::Route53Id(options)) => route53_keys::store_id(&options),
         #[cfg(feature = "route53")]

@@ -12,6 +12,8 @@
 //! `docs/internals/nameserver.md` lists the answers and limits.
 
 mod answer;
+mod delegation;
+mod lookup;
 mod rate_limit;
 mod server;
 mod sockets;
@@ -20,6 +22,7 @@ mod zone;
 pub use answer::{Transport, respond};
 use concoord_protocol::message::Status;
 use concoord_protocol::view::{ReplicaId, View};
+pub use delegation::{Delegation, DelegationCheck, DelegationProblem, NameServer};
 pub use server::{DnsSpec, start};
 pub use sockets::{BindError, DnsSockets};
 pub use zone::{Record, Zone, parse_domain};

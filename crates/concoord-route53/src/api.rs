@@ -1,4 +1,4 @@
-//! The three Route 53 requests that ConCoord sends.
+//! The four Route 53 requests that ConCoord sends.
 //!
 //! Source: "Amazon Route 53 API Reference", version 2013-04-01.
 
@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::aws::Aws;
 use crate::records::{Change, RecordSet};
+use crate::refusal::RequestError;
 
 /// Maximum number of pages that are read. Each has 300 records.
 const PAGES_MAX: usize = 1000;
@@ -48,6 +49,28 @@ struct ListResourceRecordSetsResponse {
     next_record_name: Option<String>,
     next_record_type: Option<String>,
     next_record_identifier: Option<String>,
+}
+
+/// The response to `ChangeResourceRecordSets` and to `GetChange`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ChangeResponse {
+    change_info: Batch,
+}
+
+/// Changes that Route 53 has accepted.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Batch {
+    id: String,
+    status: String,
+}
+
+impl Batch {
+    /// Whether all servers of Route 53 answer with the new records.
+    pub(crate) fn is_in_sync(&self) -> bool {
+        self.status == "INSYNC"
+    }
 }
 
 /// Returns the id of a hosted zone without the prefix that responses have.
@@ -129,24 +152,36 @@ pub(crate) async fn change_record_sets(
     zone: &str,
     comment: &str,
     changes: &[Change],
-) -> Result<(), String> {
+) -> Result<Batch, RequestError> {
     let changes: Result<String, _> = changes.iter().map(se::to_string).collect();
     let body = format!(
         "<ChangeResourceRecordSetsRequest xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\">\
-         <ChangeBatch><Comment>{comment}</Comment><Changes>{}</Changes></ChangeBatch>\
+         <ChangeBatch><Comment>ConCoord: {comment}</Comment><Changes>{}</Changes></ChangeBatch>\
          </ChangeResourceRecordSetsRequest>",
-        changes.map_err(|error| error.to_string())?
+        changes.map_err(|error| RequestError::Lasting(error.to_string()))?
     );
-    aws.request(Method::POST, &format!("hostedzone/{zone}/rrset/"), &[], body).await.map(drop)
+    let body = aws.request(Method::POST, &format!("hostedzone/{zone}/rrset/"), &[], body).await?;
+    Ok(parse::<ChangeResponse>(&body)?.change_info)
+}
+
+/// Returns the present state of a batch.
+pub(crate) async fn get_change(aws: &Aws, batch: &Batch) -> Result<Batch, RequestError> {
+    let path = format!("change/{}", batch.id.trim_start_matches("/change/"));
+    Ok(get::<ChangeResponse>(aws, &path, &[]).await?.change_info)
 }
 
 async fn get<T: DeserializeOwned>(
     aws: &Aws,
     path: &str,
     query: &[(&str, &str)],
-) -> Result<T, String> {
-    let body = aws.request(Method::GET, path, query, String::new()).await?;
-    de::from_str(&body).map_err(|error| {
-        format!("the endpoint is not Route 53 ({error}): check AWS_ENDPOINT_URL and proxies")
+) -> Result<T, RequestError> {
+    parse(&aws.request(Method::GET, path, query, String::new()).await?)
+}
+
+fn parse<T: DeserializeOwned>(body: &str) -> Result<T, RequestError> {
+    de::from_str(body).map_err(|error| {
+        RequestError::Lasting(format!(
+            "the endpoint is not Route 53 ({error}): check AWS_ENDPOINT_URL and proxies"
+        ))
     })
 }

@@ -12,11 +12,13 @@ use crate::api;
 use crate::aws::Aws;
 
 /// The zone that gets the records.
-pub(crate) struct HostedZone {
-    pub(crate) id: String,
+#[derive(Debug)]
+pub struct HostedZone {
+    /// Such as `Z1D633PJN98FT9`.
+    pub id: String,
     name: String,
     /// Why clients may not see records of the domain in this zone, with advice.
-    pub(crate) obstacle: Option<String>,
+    pub obstacle: Option<String>,
 }
 
 impl HostedZone {

@@ -6,8 +6,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use concoord_os::{Destination, folder_of};
-use reqsign_aws_v4::Credential;
-use reqsign_core::{Context, ProvideCredential};
 use tempfile::NamedTempFile;
 
 /// The name of the access key id, here and in the environment.
@@ -73,43 +71,12 @@ impl KeyFile {
         Ok(())
     }
 
-    /// Returns the id and the key, if both are stored.
-    fn keys(&self) -> io::Result<Option<(String, String)>> {
-        Ok(self.get(KEY_ID)?.zip(self.get(SECRET_KEY)?))
-    }
-
     fn text(&self) -> io::Result<String> {
         match fs::read_to_string(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            text => text,
+            // Some editors begin a file with a byte order mark.
+            text => Ok(text?.trim_start_matches('\u{feff}').to_owned()),
         }
-    }
-}
-
-/// Provides the stored keys to `reqsign`, unless the environment contains others.
-#[derive(Debug)]
-pub(crate) struct StoredKeys;
-
-impl ProvideCredential for StoredKeys {
-    type Credential = Credential;
-
-    async fn provide_credential(
-        &self,
-        context: &Context,
-    ) -> reqsign_core::Result<Option<Credential>> {
-        if [KEY_ID, "AWS_PROFILE"].iter().any(|name| context.env_var(name).is_some()) {
-            return Ok(None);
-        }
-        let Some(file) = KeyFile::of_user() else { return Ok(None) };
-        // Log the error, because `reqsign` ignores it if another source has keys.
-        let keys = file.keys().inspect_err(|error| {
-            tracing::warn!("cannot read the AWS keys in {}: {error}", file.path().display());
-        })?;
-        Ok(keys.map(|(access_key_id, secret_access_key)| Credential {
-            access_key_id,
-            secret_access_key,
-            ..Credential::default()
-        }))
     }
 }
 

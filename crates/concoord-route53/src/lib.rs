@@ -8,14 +8,24 @@
 
 mod api;
 mod aws;
+mod endpoint;
 mod hosted_zone;
+mod key_sources;
 mod keys;
+mod proxy;
+mod published;
 mod publisher;
 mod records;
 mod refusal;
+mod settings;
+mod system_access;
 
+pub use api::Batch;
+pub use hosted_zone::HostedZone;
 pub use keys::{KEY_ID, KeyFile, SECRET_KEY};
+pub use published::PublishedRecords;
 pub use publisher::start;
+pub use records::{Change, DesiredRecords, Plan, RecordSet};
 
 /// The records to keep up to date, and their hosted zone.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,10 +15,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::Route53Spec;
-use crate::api;
-use crate::aws::Aws;
 use crate::hosted_zone::HostedZone;
-use crate::records::{DesiredRecords, Plan, RecordSet, RecordsVersion};
+use crate::published::PublishedRecords;
+use crate::records::{DesiredRecords, RecordsVersion};
 
 /// Changes of the view that follow each other within this time are published together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
@@ -107,80 +106,39 @@ impl Publisher {
 
     /// Reads the records, compares them, and changes those that differ in one batch.
     async fn sync(&self, desired: &DesiredRecords, is_leader: bool) -> Result<(), String> {
-        // A new client reads the keys again, so that changed keys need no restart of the replica.
-        let aws = Aws::new()?;
-        let domain = &self.spec.domain;
-        let zone = HostedZone::find(&aws, &self.spec).await?;
-        let existing = api::list_record_sets(&aws, &zone.id, domain).await?;
-        let published = RecordsVersion::find(domain, &existing);
-        // Records that this cluster has written before must not go stale: some clients may use them.
-        let is_in_use = published.as_ref().is_some_and(|it| it.cluster == desired.version.cluster);
-        if let Some(obstacle) = zone.obstacle.as_ref().filter(|_| !is_in_use) {
-            return Err(obstacle.clone());
-        }
-        desired.check_ownership(domain, &existing).map_err(|it| format!("in {zone}, {it}"))?;
-        if let Some(published) = &published {
-            self.check_version(published, &desired.version)?;
+        // This reads the keys again, so that changed keys need no restart of the replica.
+        let published = PublishedRecords::read(&self.spec).await?;
+        if let Some(warning) = published.check_replacement(desired)? {
+            tracing::warn!("{warning}");
         }
         // The leader checks all records, since others may have changed them.
-        if !is_leader && published.as_ref() == Some(&desired.version) {
-            self.report(&desired.version, &zone, &[]);
+        if !is_leader && published.version.as_ref() == Some(&desired.version) {
+            self.report(&desired.version, &published.zone, None);
             return Ok(());
         }
-        let Plan { changes, conflicts } = desired.plan(&self.spec, &existing);
-        if !changes.is_empty() {
-            let comment = format!("ConCoord: {}", desired.version);
-            api::change_record_sets(&aws, &zone.id, &comment, &changes).await?;
-            changes.iter().for_each(|change| tracing::info!("Route 53: {change}"));
+        let plan = published.plan(desired);
+        if !plan.changes.is_empty() {
+            published.change(&desired.version.to_string(), &plan.changes).await?;
+            plan.changes.iter().for_each(|change| tracing::info!("Route 53: {change}"));
         }
-        self.report(&desired.version, &zone, &conflicts);
+        self.report(&desired.version, &published.zone, plan.omitted().as_deref());
         Ok(())
     }
 
     /// Shows in the replica's status which records the zone has, and logs that if it is new.
-    fn report(&self, version: &RecordsVersion, zone: &HostedZone, conflicts: &[RecordSet]) {
+    fn report(&self, version: &RecordsVersion, zone: &HostedZone, omitted: Option<&str>) {
         let mut text = format!("Route 53 has the records of {version} in {zone}");
-        if !conflicts.is_empty() {
-            let names: Vec<String> =
-                conflicts.iter().map(|set| format!("{} {}", set.name, set.kind)).collect();
-            text += &format!(
-                ", except {}: an alias, a CNAME or a routing policy has that name. Delete it",
-                names.join(", ")
-            );
+        if let Some(omitted) = omitted {
+            text += &format!(", except {omitted}");
         }
         if let Some(obstacle) = &zone.obstacle {
             self.warn(format!("{text}. But {obstacle}"));
-        } else if !conflicts.is_empty() {
+        } else if omitted.is_some() {
             self.warn(text);
         } else if *self.status.borrow() != text {
             tracing::info!("{text}");
             self.status.send_replace(text);
         }
-    }
-
-    /// Fails if the published records are newer than the desired ones. Warns if another cluster
-    /// wrote them.
-    fn check_version(
-        &self,
-        published: &RecordsVersion,
-        desired: &RecordsVersion,
-    ) -> Result<(), String> {
-        let domain = &self.spec.domain;
-        if desired.is_older_than(published) {
-            return Err(format!("it has the records of a later leader ({published})"));
-        }
-        if published.is_fork_of(desired) {
-            tracing::warn!(
-                "{domain} in Route 53 has the records of another fork of this cluster \
-                 ({published}): stop the replicas of one fork"
-            );
-        } else if published.cluster != desired.cluster {
-            tracing::warn!(
-                "{domain} in Route 53 has the records of another cluster ({published}): if it is \
-                 still running, use a domain of its own for each cluster"
-            );
-        }
-        Ok(())
     }
 
     /// Shows a problem in the replica's status, and logs it if it is new.

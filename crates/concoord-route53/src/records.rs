@@ -10,6 +10,7 @@
 //! | `….ipaddr.d` | A, AAAA | the host names that SRV records need |
 //! | `_concoord.d` | TXT | the [`RecordsVersion`] |
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use concoord_dns::{ClusterState, Zone};
@@ -21,12 +22,12 @@ use crate::Route53Spec;
 /// The records of one name and type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct RecordSet {
+pub struct RecordSet {
     /// Without the last dot.
-    pub(crate) name: String,
+    pub name: String,
     /// `A`, `TXT` …
     #[serde(rename = "Type")]
-    pub(crate) kind: String,
+    pub kind: String,
     /// Tells sets of one name and type with a routing policy apart.
     #[serde(skip_serializing)]
     set_identifier: Option<String>,
@@ -35,16 +36,24 @@ pub(crate) struct RecordSet {
     traffic_policy_instance_id: Option<String>,
     /// Seconds.
     #[serde(rename = "TTL")]
-    ttl: Option<u32>,
+    pub ttl: Option<u32>,
     /// Empty for an alias.
     #[serde(default)]
     resource_records: ResourceRecords,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Values in the order in which Route 53 lists them, because `DELETE` must repeat it.
+#[derive(Clone, Debug, Default, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ResourceRecords {
     resource_record: Vec<ResourceRecord>,
+}
+
+/// For resolvers, the order means nothing.
+impl PartialEq for ResourceRecords {
+    fn eq(&self, other: &Self) -> bool {
+        BTreeSet::from_iter(&self.resource_record) == BTreeSet::from_iter(&other.resource_record)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -55,7 +64,7 @@ struct ResourceRecord {
 
 impl RecordSet {
     fn new(name: &str, kind: &str, ttl: u32, values: impl IntoIterator<Item = String>) -> Self {
-        let values = values.into_iter().map(|value| ResourceRecord { value });
+        let values = BTreeSet::from_iter(values).into_iter().map(|value| ResourceRecord { value });
         Self {
             name: name.into(),
             kind: kind.into(),
@@ -64,17 +73,16 @@ impl RecordSet {
             ttl: Some(ttl),
             resource_records: ResourceRecords { resource_record: values.collect() },
         }
-        .normalized()
     }
 
-    /// Without the last dot of its name, and with sorted values: their order means nothing.
+    /// Without the last dot of its name.
     pub(crate) fn normalized(mut self) -> Self {
         self.name.truncate(self.name.trim_end_matches('.').len());
-        self.resource_records.resource_record.sort();
         self
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &str> {
+    /// The values, as zone files write them.
+    pub fn values(&self) -> impl Iterator<Item = &str> {
         self.resource_records.resource_record.iter().map(|record| record.value.as_str())
     }
 
@@ -96,16 +104,27 @@ impl RecordSet {
     fn has_same_name_and_type(&self, other: &Self) -> bool {
         self.name == other.name && self.kind == other.kind
     }
+
+    /// Returns the TXT values that others have added to the domain, if this set has any. They may
+    /// prove its ownership, or contain the rules for mail.
+    fn foreign_texts(&self, domain: &str) -> Option<Self> {
+        let mut foreign = self.clone();
+        foreign.resource_records.resource_record.retain(|text| {
+            !text.value.starts_with("\"NAMESERVER ") && !text.value.starts_with("\"REPLICA ")
+        });
+        (self.name == domain && self.kind == "TXT" && foreign.is_plain()).then_some(foreign)
+    }
 }
 
 /// A part of a batch. Route 53 applies a batch as a whole or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Change {
+pub struct Change {
     /// `DELETE` is refused unless the records are exactly these, `CREATE` if there are any of that
     /// name and type.
-    action: &'static str,
-    resource_record_set: RecordSet,
+    pub action: &'static str,
+    /// The records to delete or create.
+    pub resource_record_set: RecordSet,
 }
 
 impl Change {
@@ -142,10 +161,8 @@ pub(crate) struct RecordsVersion {
 impl RecordsVersion {
     /// The version of these records.
     pub(crate) fn find(domain: &str, records: &[RecordSet]) -> Option<Self> {
-        let name = version_name(domain);
-        let record = records.iter().find(|set| set.name == name && set.kind == "TXT")?;
         // Inverts `record` below.
-        let text = record.values().next()?.trim_matches('"');
+        let text = version_text(domain, records)?;
         let part = |name| {
             text.split(' ')
                 .filter_map(|part| part.split_once('='))
@@ -197,27 +214,66 @@ fn version_name(domain: &str) -> String {
     format!("_concoord.{domain}")
 }
 
+/// Returns the text of the version record. That of an earlier release may have other parts.
+pub(crate) fn version_text<'a>(domain: &str, records: &'a [RecordSet]) -> Option<&'a str> {
+    let name = version_name(domain);
+    let record = records.iter().find(|set| set.name == name && set.kind == "TXT")?;
+    Some(record.values().next()?.trim_matches('"')).filter(|text| text.starts_with("cluster="))
+}
+
+/// Returns the changes that delete ConCoord's records, and keep the texts of others.
+pub(crate) fn removal(domain: &str, existing: &[RecordSet]) -> Vec<Change> {
+    let kept: Vec<_> = existing.iter().filter_map(|old| old.foreign_texts(domain)).collect();
+    differences(domain, existing, &kept)
+}
+
+/// Returns a change that Route 53 always refuses.
+pub(crate) fn impossible_change(domain: &str) -> Change {
+    Change::delete(&RecordSet::new(&version_name(domain), "TXT", 1, ["\"not there\"".into()]))
+}
+
+/// Returns the changes that replace ConCoord's records by the desired ones.
+fn differences(domain: &str, existing: &[RecordSet], desired: &[RecordSet]) -> Vec<Change> {
+    let is_ours = |old: &&RecordSet| is_owned(domain, &old.name, &old.kind) && old.is_plain();
+    let outdated = existing.iter().filter(is_ours).filter(|old| !desired.contains(old));
+    let missing = desired.iter().filter(|new| !existing.contains(new));
+    // Delete old records before new ones with the same name are created.
+    outdated.map(Change::delete).chain(missing.map(Change::create)).collect()
+}
+
 /// The records that Route 53 should have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DesiredRecords {
+pub struct DesiredRecords {
     pub(crate) version: RecordsVersion,
     sets: Vec<RecordSet>,
 }
 
 /// The changes from the existing to the desired records.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// One batch; empty if nothing differs.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
     /// Desired records that are not published, since an alias, a CNAME or a routing policy has
     /// their name.
-    pub(crate) conflicts: Vec<RecordSet>,
+    conflicts: Vec<RecordSet>,
+}
+
+impl Plan {
+    /// Names the desired records that the changes leave out, with advice; `None` if there are none.
+    #[must_use]
+    pub fn omitted(&self) -> Option<String> {
+        let names: Vec<_> =
+            self.conflicts.iter().map(|it| format!("{} {}", it.name, it.kind)).collect();
+        let why = "an alias, a CNAME or a routing policy has that name. Delete it";
+        (!names.is_empty()).then(|| format!("{}: {why}", names.join(", ")))
+    }
 }
 
 impl DesiredRecords {
     /// Returns the records for the state of the cluster. Returns `None` if this replica is not
     /// ready or knows no leader, or if no member serves calls. Then the published records stay.
-    pub(crate) fn new(cluster: &ClusterState, spec: &Route53Spec) -> Option<Self> {
+    #[must_use]
+    pub fn new(cluster: &ClusterState, spec: &Route53Spec) -> Option<Self> {
         let view = cluster.view.as_ref().filter(|_| cluster.ready)?;
         let zone = Zone::new(view, Some(cluster.leader?), None, &spec.domain, spec.ttl)?;
         let version = RecordsVersion {
@@ -283,20 +339,7 @@ impl DesiredRecords {
             .with_foreign_texts(domain, existing)
             .into_iter()
             .partition(|new| *new != version && new.has_conflict(existing));
-
-        // Delete old records before new ones with the same name are created.
-        let mut changes = Vec::new();
-        for old in existing {
-            let is_ours = is_owned(domain, &old.name, &old.kind) && old.is_plain();
-            if is_ours && !desired.contains(old) {
-                changes.push(Change::delete(old));
-            }
-        }
-        for new in &desired {
-            if !existing.contains(new) {
-                changes.push(Change::create(new));
-            }
-        }
+        let mut changes = differences(domain, existing, &desired);
         // Each batch replaces the version, even by an equal one: see [`RecordsVersion`].
         if !changes.is_empty() && existing.contains(&version) {
             changes.insert(0, Change::delete(&version));
@@ -306,20 +349,14 @@ impl DesiredRecords {
     }
 
     /// Returns the desired records, including the TXT values that others have added to the domain.
-    /// These may prove its ownership, or contain the rules for mail.
     fn with_foreign_texts(&self, domain: &str, existing: &[RecordSet]) -> Vec<RecordSet> {
         let mut desired = self.sets.clone();
-        for old in existing.iter().filter(|old| old.name == domain && old.kind == "TXT") {
-            let mut foreign = old.resource_records.resource_record.clone();
-            foreign.retain(|text| {
-                !text.value.starts_with("\"NAMESERVER ") && !text.value.starts_with("\"REPLICA ")
-            });
-            if !foreign.is_empty()
-                && let Some(new) = desired.iter_mut().find(|new| new.has_same_name_and_type(old))
-            {
-                new.ttl = old.ttl;
-                new.resource_records.resource_record.extend(foreign);
-                new.resource_records.resource_record.sort();
+        for foreign in existing.iter().filter_map(|old| old.foreign_texts(domain)) {
+            if let Some(new) = desired.iter_mut().find(|new| new.has_same_name_and_type(&foreign)) {
+                new.ttl = foreign.ttl;
+                new.resource_records
+                    .resource_record
+                    .extend(foreign.resource_records.resource_record);
             }
         }
         desired
@@ -505,6 +542,29 @@ mod tests {
         assert_eq!(changes[0], Change::delete(&existing[0]));
         let text = "\"REPLICA 192.0.2.1:14000;REPLICA 192.0.2.1:14001\"";
         assert!(changes.contains(&Change::create(&with_ttl(&[text, spf]))), "{changes:?}");
+    }
+
+    #[test]
+    fn values_are_deleted_in_the_listed_order_and_compared_in_any() {
+        let mut existing = desired().sets;
+        existing.iter_mut().for_each(|set| set.resource_records.resource_record.reverse());
+        assert_eq!(changes(&existing), [""; 0]);
+        let mut texts = set("", "TXT", &["\"a\"", "\"b\""]);
+        texts.resource_records.resource_record.reverse();
+        let Plan { changes, .. } = desired().plan(&spec(), &[texts.normalized()]);
+        assert_eq!(changes[0].to_string(), "DELETE counterdomain.com TXT \"b\", \"a\"");
+    }
+
+    #[test]
+    fn removal_keeps_the_records_and_texts_of_others() {
+        let spf = "\"v=spf1 -all\"";
+        let others =
+            [set("www", "A", &["198.51.100.1"]), alias("", "AAAA"), set("", "TXT", &[spf])];
+        assert_eq!(removal(DOMAIN, &others), []);
+        let ours = desired().with_foreign_texts(DOMAIN, &others);
+        let mut expected: Vec<_> = ours.iter().map(Change::delete).collect();
+        expected.push(Change::create(&others[2]));
+        assert_eq!(removal(DOMAIN, &[&ours, &others[..2]].concat()), expected);
     }
 
     #[test]

@@ -1,8 +1,31 @@
 //! Converts errors of AWS to messages with advice.
 
+use std::error::Error;
+use std::iter::successors;
+
 use http::StatusCode;
 use quick_xml::de::from_str;
 use serde::Deserialize;
+
+/// Why a request failed, with a sentence for operators.
+#[derive(Debug)]
+pub(crate) enum RequestError {
+    /// The same request may succeed later.
+    Temporary(String),
+    /// The keys may change the zone, but the changes do not fit its records.
+    InvalidBatch(String),
+    /// An operator has to act.
+    Lasting(String),
+}
+
+impl From<RequestError> for String {
+    fn from(error: RequestError) -> Self {
+        let (RequestError::Temporary(text)
+        | RequestError::InvalidBatch(text)
+        | RequestError::Lasting(text)) = error;
+        text
+    }
+}
 
 /// The body of a response that reports an error, in both forms that Route 53 has.
 #[derive(Default, Deserialize)]
@@ -32,8 +55,16 @@ pub(crate) fn excerpt(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(300).collect()
 }
 
-/// Describes an error response in a sentence for operators.
-pub(crate) fn refusal(status: StatusCode, body: &str) -> String {
+/// Formats an error with all its causes.
+pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
+    successors(Some(error), |&error| error.source())
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
+}
+
+/// Interprets an error response.
+pub(crate) fn refusal(status: StatusCode, body: &str) -> RequestError {
     let ErrorResponse { error, messages } = from_str(body).unwrap_or_default();
     let ErrorDetails { mut code, mut message } = error;
     if let Some(messages) = messages {
@@ -57,10 +88,17 @@ pub(crate) fn refusal(status: StatusCode, body: &str) -> String {
         "" => "if the endpoint is not Route 53, check AWS_ENDPOINT_URL and proxies",
         _ if status == StatusCode::FORBIDDEN => {
             "allow these keys route53:ListHostedZonesByName, and for the zone \
-             route53:ListResourceRecordSets and route53:ChangeResourceRecordSets"
+             route53:ListResourceRecordSets and route53:ChangeResourceRecordSets; `concoord \
+             route53` also needs route53:GetChange"
         }
-        _ => "ConCoord tries again",
+        _ => "a later attempt may succeed",
     };
     let what = if code.is_empty() { status.to_string() } else { format!("{code} ({message})") };
-    format!("Route 53 answered {what}: {advice}")
+    let text = format!("Route 53 answered {what}: {advice}");
+    match code.as_str() {
+        "InvalidChangeBatch" => RequestError::InvalidBatch(text),
+        "Throttling" | "PriorRequestNotComplete" => RequestError::Temporary(text),
+        _ if status.is_server_error() => RequestError::Temporary(text),
+        _ => RequestError::Lasting(text),
+    }
 }

@@ -1,7 +1,7 @@
 //! Substitutes for AWS: moto's server, and a server that returns what a test wants.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -28,7 +28,7 @@ pub(crate) fn bare_environment(address: SocketAddr) -> Vec<(String, String)> {
     let url = format!("http://{address}");
     // Programs treat an empty variable like a missing one.
     let mut env: BTreeMap<String, String> = std::env::vars()
-        .filter(|(name, _)| name.starts_with("AWS_"))
+        .filter(|(name, _)| name.starts_with("AWS_") || name.to_lowercase().ends_with("_proxy"))
         .map(|(name, _)| (name, String::new()))
         .collect();
     env.insert("AWS_ENDPOINT_URL".into(), url);
@@ -198,6 +198,8 @@ pub(crate) enum Answer {
     Respond(u16, String),
     /// Forwards the request to another server.
     Pass(SocketAddr),
+    /// Accepts `CONNECT` as a proxy does, and passes bytes to this server and back.
+    Tunnel(SocketAddr),
     /// Sends nothing and keeps the connection open.
     Hang,
     /// Sends a part of the response and closes the connection.
@@ -290,6 +292,13 @@ fn perform(answer: Answer, request: &Request, mut stream: TcpStream) {
         Answer::Pass(to) => {
             let reply = exchange(to, &request.method, &request.target, &request.body);
             stream.write_all(reply.as_bytes())
+        }
+        Answer::Tunnel(to) => {
+            let mut server = TcpStream::connect(to).unwrap();
+            let (mut from, mut to) = (stream.try_clone().unwrap(), server.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            let accepted = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
+            accepted.and_then(|()| io::copy(&mut server, &mut stream).map(drop))
         }
         // Until the client closes the connection.
         Answer::Hang => stream.read_to_end(&mut Vec::new()).map(drop),

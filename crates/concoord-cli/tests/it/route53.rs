@@ -16,6 +16,7 @@ use crate::aws::{
     Answer, Aws, ID, Moto, Request, SECRET, bare_environment, environment, error, python,
 };
 use crate::processes::{Host, Load, Replica, bootstrap, client, concoord, leader};
+use crate::route53_commands::check_tunnel;
 
 const DOMAIN: &str = "counterdomain.com";
 const ROUTE53_OPTIONS: [&str; 3] = ["-n", DOMAIN, "-r"];
@@ -138,7 +139,7 @@ fn follower_updates_the_records_if_the_leader_does_not() {
 }
 
 #[test]
-fn server_with_an_untrusted_certificate_is_not_used() {
+fn server_needs_a_trusted_certificate_and_may_be_behind_a_proxy() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let (certificate, key) = (path("certificate.pem"), path("key.pem"));
@@ -151,6 +152,7 @@ fn server_with_an_untrusted_certificate_is_not_used() {
     env.push(("AWS_ENDPOINT_URL".into(), format!("https://{}", moto.address)));
     wait_for_status(&Host::with(env.clone()).start(&ROUTE53_OPTIONS), "invalid peer certificate");
     env.push(("SSL_CERT_FILE".into(), certificate));
+    check_tunnel(&env, moto.address);
     wait_for_status(
         &Host::with(env).start(&ROUTE53_OPTIONS),
         "no public hosted zone for counterdomain.com",
@@ -465,7 +467,7 @@ fn keys_are_read_from_the_standard_places_and_from_our_file() {
     let credentials = file(
         "credentials",
         "[default]\naws_access_key_id=DEFAULT\naws_secret_access_key=s\n\
-         [other]\naws_access_key_id=OTHER\naws_secret_access_key=s\n[half]\naws_access_key_id=H\n",
+         [other]\naws_access_key_id=OTHER\naws_secret_access_key=s\n",
     );
     let program = file(
         "program.json",
@@ -521,10 +523,8 @@ fn keys_are_read_from_the_standard_places_and_from_our_file() {
     }
     for (env, expected) in [
         (set(&[]), "concoord route53id"),
-        (profile("half"), "concoord route53id"),
         (profile("role"), "requires source_profile"),
-        (profile("broken"), "concoord route53id"),
-        (set(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS/container")]), "concoord route53id"),
+        (profile("broken"), "credential_process gives no AWS keys"),
     ] {
         let (id, log) = signs_as(&env);
         assert!(id.is_none() && log.contains(expected), "{id:?} {log}");
