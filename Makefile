@@ -1,9 +1,10 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
 	@echo 'make check                      format, lints, types and the quick tests'
+	@echo 'make advisories                 look for known vulnerabilities of the dependencies; needs github.com'
 	@echo 'make test                       all checks and tests; as root on Debian it installs their programs'
 	@echo 'make test-long                  the slow tests below, make sim and make torture'
 	@echo 'make test-slow                  long tests under faults, a state of 1 GiB, a new class; the simulation finds planted bugs'
@@ -32,6 +33,10 @@ demo:
 
 check:
 	@scripts/test --quick
+
+advisories:
+	@scripts/venv tests.txt
+	@.venv/bin/cargo-deny check advisories
 
 test:
 	@scripts/test

@@ -1,4 +1,5 @@
-# `make test` with all optional tools. Once a week, and on request, `make test-long` follows.
+# `make test` with all optional tools. Once a week, and on request, `make advisories` and
+# `make test-long` follow.
 name: full
 
 on:
@@ -42,6 +43,8 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/run
       - if: github.event_name == 'schedule' || inputs.long
+        run: make advisories
+      - if: ${{ !cancelled() && (github.event_name == 'schedule' || inputs.long) }}
         run: make test-long
         env:
           # The same settings as in .ci/run, to continue its build.
