@@ -214,7 +214,7 @@ def test_run_forever_refuses_what_would_fail_only_at_night(cluster, connect):
     with pytest.raises(TypeError, match="does not await"):
         schedule.run_forever(job)
     with pytest.raises(ValueError, match="retry_delay must be"):
-        schedule.run_forever(print, retry_delay=DAY)
+        schedule.run_forever(print, retry_delay="soon")
     cluster.advance(days=1)
     with pytest.raises(TypeError, match="does not await"):
         schedule.run_forever(lambda run: job(run))
