@@ -572,7 +572,7 @@ class Twin:
 
 def test_hooks_that_remove_each_other_run_once() -> None:
     objects = LocalObjects(Twin)
-    for name, other in "ab", "ba":
+    for name, other in ("a", "b"), ("b", "a"):
         objects.get(Twin, name).pair(other)
     assert objects.get(Twin).drop("a")
     assert objects.names(Twin) == [""]
