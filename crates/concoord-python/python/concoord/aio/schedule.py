@@ -15,10 +15,11 @@ from concoord._client.loop_calls import call
 from concoord._schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
+    BaseRun,
     ScheduleCalls,
     TimeLimitError,
 )
-from concoord._schedules.proxies import BaseRun, BaseSchedule
+from concoord._schedules.proxies import BaseSchedule
 from concoord._schedules.rules import Rule, StoredRule, read_rule
 
 if TYPE_CHECKING:

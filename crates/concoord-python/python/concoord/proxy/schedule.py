@@ -14,10 +14,11 @@ from concoord._client.proxy import Proxy
 from concoord._schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
+    BaseRun,
     NotAwaitedError,
     ScheduleCalls,
 )
-from concoord._schedules.proxies import BaseRun, BaseSchedule
+from concoord._schedules.proxies import BaseSchedule
 from concoord._schedules.rules import Rule, StoredRule, read_rule
 
 if TYPE_CHECKING:
