@@ -144,7 +144,8 @@ impl Plan {
         } else if !is_class {
             Self::check_not_former(name, cluster)?;
             check_spelling(name).map_err(|failure| refused(failure.message))?;
-            if !name.contains('.') {
+            // The worker explains a name that is a path, or has a colon.
+            if !name.contains(['.', ':', '/']) {
                 let text =
                     format!("the cluster has no class {name}: to add it, write module.{name}");
                 return Err(refused(text));

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord import _traceback
+from concoord._host.class_names import class_name_error, is_class_name
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -37,12 +38,12 @@ def add_current_folder() -> None:
 def load_class(name: str, *, is_local: bool = True) -> type:
     """Import a class by its dotted name, from the module path or the current folder.
 
-    `is_local` is false if the cluster provides the files.
+    `is_local` is false if the cluster provides the files. Their names are not checked, since
+    release 2.0 has accepted modules such as `my-shop`.
     """
+    if is_local and not is_class_name(name):
+        raise LoadError(class_name_error(name))
     module_name, _, class_name = name.rpartition(".")
-    if not module_name or class_name in {"", "py"}:
-        message = f"'{name}' is not the name of a class: write it as module.Class"
-        raise LoadError(message)
     module = load_module(module_name, name, is_local=is_local)
     found = getattr(module, class_name, None)
     if isinstance(found, type):
@@ -65,11 +66,7 @@ def load_module(module_name: str, name: str, *, is_local: bool = True) -> Module
         missing = error.name or ""
         if module_name != missing and not module_name.startswith(f"{missing}."):
             raise LoadError(_failed(module_name, error)) from error
-        message = (
-            f"no module named '{missing}' for {name}: run the command in the folder of the module, "
-            "or add that folder to PYTHONPATH"
-        )
-        raise LoadError(message) from error
+        raise LoadError(_not_found(missing, name)) from error
     except (Exception, SystemExit) as error:
         raise LoadError(_failed(module_name, error)) from error
 
@@ -127,6 +124,19 @@ def _check_not_hidden(module_name: str, folder: Path) -> None:
 
 def _is_of(module_name: str, each: object) -> bool:
     return isinstance(each, type) and each.__module__ == module_name
+
+
+def _not_found(missing: str, name: str) -> str:
+    outer, _, inner = missing.rpartition(".")
+    module = sys.modules.get(outer)
+    if module is not None and inner == "py":
+        return class_name_error(name)
+    if isinstance(getattr(module, inner, None), type):
+        return f"{missing} is a class, not a module: move {name} to the top level of its file"
+    return (
+        f"no module named '{missing}' for {name}: run the command in the folder of the module, or "
+        "add that folder to PYTHONPATH"
+    )
 
 
 def _failed(module_name: str, error: BaseException) -> str:

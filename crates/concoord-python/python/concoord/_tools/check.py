@@ -25,6 +25,7 @@ from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import EFFECTS, REMEDIES, assignments, faults
 from concoord._tools.program import Program, file_of, is_local
+from concoord._tools.terminal import complain, one_line, write
 
 if TYPE_CHECKING:
     import ast
@@ -53,15 +54,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
             classes = [load_class(name) for name in options.classes]
             found = sorted({each for cls in classes for each in check(cls)})
     except LoadError as error:
-        print(f"concoord check: {error}", file=sys.stderr)  # noqa: T201
+        complain(parser.prog, error)
         return 4
     for note in sorted({each for cls in classes for each in _notes(cls)}):
-        print(_text(note), file=sys.stderr)  # noqa: T201
+        write(_text(note), sys.stderr)
     if options.json:
         text = json.dumps([each._asdict() for each in found], indent=2)
     else:
         text = "\n".join(map(_text, found))
-    print(text or f"No problems found in {', '.join(options.classes)}.")  # noqa: T201
+    write(text or f"No problems found in {', '.join(options.classes)}.")
     return 14 if found else 0
 
 
@@ -103,7 +104,8 @@ def _notes(cls: type) -> Iterator[Finding]:
 
 
 def _text(finding: Finding) -> str:
-    return f"{finding.file}:{finding.line}: {finding.problem}\n    {finding.remedy}"
+    problem = one_line(f"{finding.file}:{finding.line}: {finding.problem}")
+    return f"{problem}\n    {finding.remedy}"
 
 
 def _try_snapshot(program: Program, cls: type) -> Iterator[Finding]:

@@ -5,22 +5,15 @@ from __future__ import annotations
 import logging
 import sys
 
+from concoord._host import class_names
 from concoord._host.load import LoadError, load_module
 from concoord._jobs.tasks import Registry
 from concoord._jobs.worker import run_until_signal
+from concoord._tools.terminal import HarmlessFormatter, complain
 from concoord.exception import ConcoordError, RefusedError
 
 FAILED, USAGE, NOT_FOUND, REFUSED = 1, 2, 4, 8
 """Exit codes of the program."""
-
-
-class _Escaping(logging.Formatter):
-    """Escapes control characters, and indents further lines: errors may quote the data of users."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        text = super().format(record)
-        escaped = (it if it.isprintable() or it == "\n" else ascii(it)[1:-1] for it in text)
-        return "".join(escaped).replace("\n", "\n  ")
 
 
 def find_jobs(module_name: str, variable: str) -> Registry:
@@ -41,15 +34,16 @@ def main() -> int:
     """Run the command with the arguments `MODULE:JOBS CONCURRENCY [BOOT]`. Return the exit code."""
     _, target, concurrency, *boot = sys.argv
     module_name, _, variable = target.partition(":")
-    if not variable.isidentifier() or module_name.endswith(".py") or not module_name.split(".")[0]:
-        return _fail(USAGE, f"write {target!r} as module:variable, such as billing:jobs")
+    is_path = "/" in module_name or module_name.endswith(".py") or not module_name.split(".")[0]
+    if is_path or not variable.isidentifier():
+        return _fail(USAGE, _target_error(target))
     try:
         jobs = find_jobs(module_name, variable)
         if boot:
             jobs.connect_to(*boot)  # type: ignore[attr-defined]
         # This does nothing if the module has set up logging itself.
         handler = logging.StreamHandler()
-        handler.setFormatter(_Escaping("%(asctime)s %(levelname)s %(message)s"))
+        handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
         logging.basicConfig(level=logging.INFO, handlers=[handler])
         run_until_signal(jobs, concurrency=int(concurrency))
     except LoadError as error:
@@ -59,6 +53,13 @@ def main() -> int:
     return 0
 
 
+def _target_error(target: str) -> str:
+    module, variable, folder = class_names.split(target)
+    is_meant = class_names.is_class_name(f"{module}.{variable}")
+    advice = class_names.advice([f"{module}:{variable}"] if is_meant else [], folder)
+    return f"write {target!r} as module:variable{advice or ', such as billing:jobs'}"
+
+
 def _fail(code: int, reason: object) -> int:
-    sys.stderr.write(f"concoord: {reason}\n")
+    complain("concoord", reason)
     return code
