@@ -17,6 +17,9 @@ from concoord import Proxy
 from concoord import object as objects
 from concoord._client.lock_proxy import Holder
 from concoord.object import _K, _T, _V
+from concoord.proxy.jobs import Jobs as Jobs
+from concoord.proxy.ratelimiter import RateLimiter as RateLimiter
+from concoord.proxy.schedule import Schedule as Schedule
 "#;
 
 const AIO: &str = r#""""The proxies for asyncio."""
@@ -28,6 +31,10 @@ from typing_extensions import Never
 
 from concoord._client.aio import Holder, Proxy, Watch
 from concoord._client.aio_classes import proxy_for
+from concoord._duration import Duration
+from concoord.aio.jobs import Jobs as Jobs
+from concoord.aio.ratelimiter import RateLimiter as RateLimiter
+from concoord.aio.schedule import Schedule as Schedule
 from concoord.object import _D, _K, _T, _V
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]

@@ -11,6 +11,7 @@
 
 mod cli;
 mod client;
+mod durations;
 mod exit;
 mod gather;
 mod history_page;

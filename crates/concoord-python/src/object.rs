@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use concoord_core::builtin;
 use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
-use concoord_protocol::builtin::{Role, declarations};
+use concoord_protocol::builtin::{Declaration, Role, declarations};
 use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::value::{Arguments, Exception, Value};
 use pyo3::exceptions::{PyAttributeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
+use crate::durations::in_seconds;
 use crate::interface::{self, InterfaceTuple};
 use crate::value::{Decoder, Receiver, encode_arguments};
 
@@ -23,6 +24,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// process.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct LocalObject {
+    declaration: Option<&'static Declaration>,
     state: Mutex<State>,
     /// Notified when a parked call ends.
     call_ended: Condvar,
@@ -174,7 +176,8 @@ impl LocalObject {
     #[new]
     #[pyo3(signature = (class, /))]
     fn new(class: &str) -> PyResult<Self> {
-        Ok(Self { state: Mutex::new(State::new(built_in(class)?)), call_ended: Condvar::new() })
+        let state = Mutex::new(State::new(built_in(class)?));
+        Ok(Self { declaration: declarations().get(class), state, call_ended: Condvar::new() })
     }
 
     /// Calls a method. If the call has to wait, it waits for other threads of this process.
@@ -185,11 +188,11 @@ impl LocalObject {
         args: &Bound<'py, PyTuple>,
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let py = method.py();
-        let arguments =
-            Arguments::decode(&encode_arguments(args, kwargs, Receiver::Local, |_| None)?)
-                .map_err(|error| PyValueError::new_err(error.to_string()))?;
-        let method = method.to_str()?;
+        let (py, method) = (method.py(), method.to_str()?);
+        let (args, kwargs) = in_seconds(self.declaration, method, args, kwargs)?;
+        let encoded = encode_arguments(&args, kwargs.as_ref(), Receiver::Local, |_| None)?;
+        let arguments = Arguments::decode(&encoded)
+            .map_err(|error| PyValueError::new_err(error.to_string()))?;
         let now = time_ms(py)?;
         let first_step = self.with(|state| {
             state.fire_timers(now);

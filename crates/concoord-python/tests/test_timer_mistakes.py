@@ -55,8 +55,8 @@ class DynamicAlarm(Alarm):
 
 def test_timer_needs_seconds_and_a_method_that_exists() -> None:
     objects = LocalObjects(Alarm)
-    with pytest.raises(TypeError, match="needs seconds"):
-        objects.get(Alarm).set(datetime.timedelta(seconds=1), "ring")
+    with pytest.raises(TypeError, match="seconds must be a number of seconds"):
+        objects.get(Alarm).set(datetime.date(2026, 1, 31), "ring")
     with pytest.raises(AttributeError, match="Alarm has no method 'rung'"):
         objects.get(Alarm).set(1, "rung")
     with pytest.raises(AttributeError, match="Alarm has no method 'rung'"):
@@ -82,4 +82,3 @@ def test_worker_warns_of_an_unknown_method(capfd) -> None:
 def test_version_1_accepts_an_unknown_method() -> None:
     with WorkerProcess("waiting.Alarm", version=1) as worker:
         assert worker.call("set", 1, "rung") is None
-        assert "needs seconds" not in str(worker.call("set", datetime.timedelta(1), "set").error)

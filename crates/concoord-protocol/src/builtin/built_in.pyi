@@ -10,6 +10,8 @@ from typing import Any, Generic, Literal, overload
 
 from typing_extensions import Never, TypeVar
 
+from concoord._duration import Duration
+
 # The types of items, keys and values, as in `Queue[Job]` and `Map[str, int]`. Only type checkers
 # know them: for replicas, such a parameter is an `object`, and such a result is `Any`.
 _T = TypeVar("_T", default=Any)
@@ -157,7 +159,7 @@ class _Queue(Generic[_T]):
 
     @_takes(put_back="__concoordputback__")
     @_call
-    def get(self, block: bool = True, timeout: float | None = None) -> _T:
+    def get(self, block: bool = True, timeout: Duration | None = None) -> _T:
         """Remove the next item and return it. If no item is available, wait for one.
 
         Raise queue.Empty if there is none after `timeout` seconds, or at once if `block` is False.
@@ -197,7 +199,7 @@ class Queue(_Queue[_T]):
         """Empty the queue and set its size. Waiting calls keep waiting."""
     @_adds
     @_call
-    def put(self, item: _T, block: bool = True, timeout: float | None = None) -> None:
+    def put(self, item: _T, block: bool = True, timeout: Duration | None = None) -> None:
         """Add an item. If the queue is full, wait for space.
 
         Raise queue.Full if there is no space after `timeout` seconds, or at once if `block` is
@@ -219,11 +221,11 @@ class DelayQueue(_Queue[_T]):
         """Empty the queue. Waiting calls keep waiting."""
     @_adds
     @_call
-    def put(self, item: _T, delay: float = 0.0) -> None:
+    def put(self, item: _T, delay: Duration = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
     @_adds
     @_call
-    def put_nowait(self, item: _T, delay: float = 0.0) -> None:
+    def put_nowait(self, item: _T, delay: Duration = 0.0) -> None:
         """Add an item that becomes available after `delay` seconds."""
 
 class LockingQueue(Generic[_T]):
@@ -243,7 +245,7 @@ class LockingQueue(Generic[_T]):
     @_leases(release="release")
     @_call
     def get(
-        self, block: bool = True, timeout: float | None = None, lease: float | None = None
+        self, block: bool = True, timeout: Duration | None = None, lease: Duration | None = None
     ) -> tuple[int, _T]:
         """Lease the next item. Return the fencing token of the lease and the item.
 
@@ -264,7 +266,7 @@ class LockingQueue(Generic[_T]):
     def release(self, token: int) -> bool:
         """Return the item to its place in the queue. Return False if the lease has expired."""
     @_call
-    def renew(self, token: int, lease: float | None = None) -> bool:
+    def renew(self, token: int, lease: Duration | None = None) -> bool:
         """Extend the lease to `lease` seconds from now, or to the end of the session.
 
         Return False if the lease has expired.
@@ -296,7 +298,11 @@ class Map(Generic[_K, _V]):
     @_adds
     @_call
     def put(
-        self: Map[Any, Never], key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+        self: Map[Any, Never],
+        key: _K,
+        value: _V,
+        ephemeral: bool = False,
+        ttl: Duration | None = None,
     ) -> Any:
         """Set the value of a key. Return the previous value, or None.
 
@@ -305,19 +311,23 @@ class Map(Generic[_K, _V]):
         """
     @overload
     def put(
-        self, key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+        self, key: _K, value: _V, ephemeral: bool = False, ttl: Duration | None = None
     ) -> _V | None: ...
     @overload
     @_needs_session_if("ephemeral")
     @_adds
     @_call
     def put_if_absent(
-        self: Map[Any, Never], key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+        self: Map[Any, Never],
+        key: _K,
+        value: _V,
+        ephemeral: bool = False,
+        ttl: Duration | None = None,
     ) -> Any:
         """Set the value of a key if it is absent, and return None. Otherwise return its value."""
     @overload
     def put_if_absent(
-        self, key: _K, value: _V, ephemeral: bool = False, ttl: float | None = None
+        self, key: _K, value: _V, ephemeral: bool = False, ttl: Duration | None = None
     ) -> _V | None: ...
     @_adds
     @_call
@@ -495,7 +505,7 @@ class _ReentrantLock(_Lock):
 
     @_acquires("release")
     @_call
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration = -1) -> bool:
         """Acquire the lock, waiting for at most `timeout` seconds, or without limit if it is -1.
 
         The holder may acquire it again. Return whether the lock was acquired.
@@ -513,7 +523,7 @@ class Lock(_Lock):
 
     @_acquires("release")
     @_call
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration = -1) -> bool:
         """Acquire the lock, waiting for at most `timeout` seconds, or without limit if it is -1.
 
         Return whether the lock was acquired. The proxy's `token` is then the fencing token.
@@ -545,14 +555,14 @@ class ReadWriteLock(_Lock):
 
     @_acquires("release_read", shared=True)
     @_call
-    def acquire_read(self, blocking: bool = True, timeout: float = -1) -> bool:
+    def acquire_read(self, blocking: bool = True, timeout: Duration = -1) -> bool:
         """Acquire the lock to read. Return whether it was acquired.
 
         Wait for at most `timeout` seconds, or without limit if it is -1.
         """
     @_acquires("release_write")
     @_call
-    def acquire_write(self, blocking: bool = True, timeout: float = -1) -> bool:
+    def acquire_write(self, blocking: bool = True, timeout: Duration = -1) -> bool:
         """Acquire the lock to write. Return whether it was acquired.
 
         Wait for at most `timeout` seconds, or without limit if it is -1.
@@ -589,7 +599,7 @@ class Semaphore(_Held):
         """
     @_acquires("release")
     @_call
-    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Acquire a permit, waiting for at most `timeout` seconds.
 
         Return whether a permit was acquired.
@@ -626,7 +636,7 @@ class Event(_Described):
     def is_set(self) -> bool:
         """Return whether the event is set."""
     @_call
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the event is set, for at most `timeout` seconds. Return whether it is set."""
 
 class Condition(_ReentrantLock):
@@ -646,14 +656,14 @@ class Condition(_ReentrantLock):
         """Release the lock completely, however many times the caller has acquired it."""
     @_reacquires(release="release_all", getter="gettoken")
     @_call
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Release the lock, wait to be notified, and acquire the lock again.
 
         Wait for at most `timeout` seconds. Return whether the call was notified. The lock then has
         a new fencing token. Raise RuntimeError if the caller does not hold the lock.
         """
     @_local
-    def wait_for(self, predicate: Callable[[], Any], timeout: float | None = None) -> Any:
+    def wait_for(self, predicate: Callable[[], Any], timeout: Duration | None = None) -> Any:
         """Wait until `predicate()` is true, for at most `timeout` seconds. Return its last result.
 
         The predicate runs in this process. The caller must hold the lock, as for `wait`, and holds
@@ -679,7 +689,7 @@ class Barrier(_Described):
         self,
         parties: int = 1,
         action: None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         count: int | None = None,
     ) -> None: ...
     @_call
@@ -687,7 +697,7 @@ class Barrier(_Described):
         self,
         parties: int = 1,
         action: None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         count: int | None = None,
     ) -> None:
         """Set the number of callers, as `parties` or `count`, and the default `timeout` of `wait`.
@@ -696,7 +706,7 @@ class Barrier(_Described):
         returns 0 can do the work instead.
         """
     @_call
-    def wait(self, timeout: float | None = None) -> int:
+    def wait(self, timeout: Duration | None = None) -> int:
         """Wait until `parties` callers have arrived. Return an index in the order of arrival.
 
         Raise BrokenBarrierError if the barrier is broken or reset. The barrier breaks if a caller
@@ -729,13 +739,13 @@ class DoubleBarrier(_Described):
         `count` is another name for `parties`.
         """
     @_call
-    def enter(self, timeout: float | None = None) -> bool:
+    def enter(self, timeout: Duration | None = None) -> bool:
         """Wait until `parties` callers can enter, for at most `timeout` seconds.
 
         Return whether the caller has entered. Raise RuntimeError if it had entered before.
         """
     @_call
-    def leave(self, timeout: float | None = None) -> bool:
+    def leave(self, timeout: Duration | None = None) -> bool:
         """Leave, and wait until all callers have left, for at most `timeout` seconds.
 
         Return whether all have left. Raise RuntimeError if the caller has not entered.
@@ -764,7 +774,7 @@ class CountDownLatch(_Described):
     def count_down(self, n: int = 1) -> int:
         """Subtract `n`, but not below zero. Return the count."""
     @_call
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the count is zero, for at most `timeout` seconds.
 
         Return whether the count is zero.
@@ -781,7 +791,7 @@ class Election(_Held):
         """Remove the leader. Waiting calls return False."""
     @_acquires("resign", once=True)
     @_call
-    def campaign(self, value: object = None, timeout: float | None = None) -> bool:
+    def campaign(self, value: object = None, timeout: Duration | None = None) -> bool:
         """Wait to become the leader, for at most `timeout` seconds.
 
         Return whether the caller leads. `value` describes the caller, for `leader` and

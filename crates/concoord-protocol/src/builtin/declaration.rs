@@ -24,6 +24,8 @@ pub struct Declaration {
     pub(super) roles: Vec<(&'static str, Role)>,
     pub(super) session_rules: Vec<(&'static str, SessionRule)>,
     pub(super) growths: Vec<(&'static str, Growth)>,
+    /// The method, the position and the name of each parameter that is a duration.
+    pub(super) durations: Vec<(&'static str, usize, String)>,
 }
 
 impl Declarations {
@@ -100,6 +102,12 @@ impl Declaration {
         self.roles.iter().find_map(|&(_, role)| {
             if let Role::Reacquires { token, .. } = role { Some(token) } else { None }
         })
+    }
+
+    /// Returns the position and the name of each parameter of a method that is a duration.
+    pub fn durations(&self, method: &str) -> impl Iterator<Item = (usize, &str)> {
+        let declared = self.durations.iter().filter(move |(name, ..)| *name == method);
+        declared.map(|(_, position, parameter)| (*position, parameter.as_str()))
     }
 
     /// Returns which calls of a method add data.

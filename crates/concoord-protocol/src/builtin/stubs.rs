@@ -12,6 +12,7 @@
 //! [`Growth`].
 //!
 //! Type variables are only for type checkers, and so are overloads without `_call` or `_read`.
+//! A `Duration` is a `float` for replicas: Python's clients convert its other forms to seconds.
 
 use super::{Declaration, Growth, Owner, Role, SessionRule};
 use crate::interface::{Method, Parameter, ParameterKind, SPECIAL_METHODS};
@@ -90,7 +91,15 @@ fn add_method(
     to.roles.retain(|(inherited, _)| *inherited != name);
     to.session_rules.retain(|(inherited, _)| *inherited != name);
     to.growths.retain(|(inherited, _)| *inherited != name);
-    to.interface.methods.push(Method::declared(text, read_only));
+    to.durations.retain(|(inherited, ..)| *inherited != name);
+    let mut method = Method::declared(text, read_only);
+    for (position, parameter) in method.parameters.iter_mut().enumerate() {
+        if let Some(rest) = parameter.annotation.strip_prefix("Duration") {
+            parameter.annotation = format!("float{rest}");
+            to.durations.push((name, position, parameter.name.clone()));
+        }
+    }
+    to.interface.methods.push(method);
     for decorator in decorators {
         if let Some(rule) = decorator.session_rule() {
             to.session_rules.push((name, rule));

@@ -8,7 +8,12 @@ from __future__ import annotations
 
 import datetime
 import re
-from typing import TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from concoord._argument_types import check_type
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 Duration: TypeAlias = float | datetime.timedelta | str
 """A number of seconds, a `timedelta`, or text such as `"250ms"`, `"10s"`, `"1h30m"` or `"2d"`."""
@@ -16,6 +21,9 @@ Duration: TypeAlias = float | datetime.timedelta | str
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}"
 _PART = rf"({_NUMBER}) *(ms|[smhdw]) *"
+
+needs_numbers: Callable[[], bool] = lambda: False  # noqa: E731 - the worker replaces it
+"""Whether the running method must fail as in release 2.0, where all durations are numbers."""
 
 
 def to_seconds(name: str, duration: object) -> float:
@@ -40,3 +48,17 @@ def to_seconds(name: str, duration: object) -> float:
         f"'1h30m' or '2d', not {duration!r:.60}"
     )
     raise (ValueError if isinstance(duration, str) else TypeError)(message)
+
+
+def optional_seconds(name: str, duration: object) -> Any:
+    """Return the seconds of an argument that may be `None`. Numbers keep their type."""
+    if duration is None or isinstance(duration, int | float) or needs_numbers():
+        return duration
+    return to_seconds(name, duration)
+
+
+def with_units(seconds: object, units: dict[str, float]) -> datetime.timedelta:
+    """Return the sum of the argument `seconds` and of keyword arguments such as `hours`."""
+    for name, count in units.items():
+        check_type(name, count, int | float, "a number")
+    return datetime.timedelta(seconds=to_seconds("seconds", seconds), **units)

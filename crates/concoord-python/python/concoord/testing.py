@@ -28,17 +28,20 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsIndex
 
+from concoord._argument_types import check_type, wrong_type
 from concoord._client.proxy import Proxy
+from concoord._duration import Duration, to_seconds, with_units
 from concoord._findings import checking
 from concoord._host.local_objects import LocalObjects
 from concoord._interface import module_name
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from typing_extensions import Self
 
@@ -192,7 +195,7 @@ class Cluster:
         durable: bool = False,
         separate_hosts: bool = False,
         options: Sequence[str] = (),
-        timeout: float = 30,
+        timeout: Duration = 30,
     ) -> None:
         """Configure a cluster of `size` replicas that host `object`.
 
@@ -203,18 +206,28 @@ class Cluster:
         - `separate_hosts`: a replica can't detect that the process of another one has ended, as if
           they ran on separate hosts. So the last of two replicas does not continue alone.
         - `options`: further arguments of `concoord replica`.
-        - `timeout`: operations that take more seconds raise `TimeoutError`.
+        - `timeout`: operations that take longer raise `TimeoutError`.
         """
+        check_type("size", size, SupportsIndex, "the number of replicas")
         if size < 1:
             message = "a cluster needs at least one replica"
             raise ValueError(message)
-        classes = [object] if isinstance(object, str | type) else object
+        classes = (
+            object
+            if isinstance(object, Iterable) and not isinstance(object, str | type)
+            else [object]
+        )
         self.object, *self.other_classes = map(_class_name, classes)
         self.size = size
         self.durable = durable
         self.separate_hosts = separate_hosts
+        check_type("options", options, Iterable, "a list of str")
         self.options = tuple(options)
-        self.timeout = timeout
+        if isinstance(options, str) and options:
+            raise wrong_type("options", options, "a list of str, such as ['--quota', '1GiB']")
+        for option in self.options:
+            check_type("each of options", option, str | bytes | os.PathLike, "a str")
+        self.timeout = to_seconds("timeout", timeout)
         self.replicas: list[Replica] = []
         self._files = contextlib.ExitStack()
         self._folder = Path()
@@ -240,6 +253,7 @@ class Cluster:
 
     def status(self, replica: Replica | None = None) -> dict[str, Any]:
         """Return the output of `concoord status --json`, of one replica or of any that is alive."""
+        check_type("replica", replica, Replica | None, "one of cluster.replicas")
         address = replica.address if replica else self.address
         command = [*_PROGRAM, "status", "--json", "-b", address]
         done = subprocess.run(  # noqa: S603 - the command of this package
@@ -263,15 +277,15 @@ class Cluster:
             replica._await_serving()  # noqa: SLF001 - as above
 
     def advance(
-        self, seconds: float = 0, *, minutes: float = 0, hours: float = 0, days: float = 0
+        self, seconds: Duration = 0, *, minutes: float = 0, hours: float = 0, days: float = 0
     ) -> None:
-        """Move the time of the cluster forward at once, as in `advance(hours=1)`.
+        """Move the time of the cluster forward at once, as in `advance("1h30m")`.
 
         Leases, timeouts, timers and schedules behave as if that time had passed.
         Sessions do not end: they expire by the real time for which a client is silent. The clock of
         this process does not change. The cluster must be able to serve calls.
         """
-        step = datetime.timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
+        step = with_units(seconds, {"days": days, "hours": hours, "minutes": minutes})
         if step < datetime.timedelta(0):
             message = "the time of a cluster can't go back"
             raise ValueError(message)
@@ -290,6 +304,8 @@ class Cluster:
         an earlier partition. It needs root and the command `nft`, and raises `PermissionError`
         without them.
         """
+        for group in groups:
+            check_type("each group", group, Iterable, "a list of indexes, such as [1, 2]")
         sides = [[self.replicas[index].host for index in group] for group in groups]
         self.heal()
         _check_can_partition()
@@ -351,6 +367,7 @@ def _class_name(cls: str | type) -> str:
     """Return the name that `-o` takes. A proxy class stands for the class of its object."""
     if isinstance(cls, str):
         return cls
+    check_type("object", cls, type, "a class or its dotted name")
     return cls._class if issubclass(cls, Proxy) else f"{module_name(cls)}.{cls.__qualname__}"
 
 

@@ -28,7 +28,7 @@ class Shapes(concoord.Proxy):
     def __init__(
         self,
         bootstrap: str = '',
-        timeout: float = 60,
+        timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
         *,
@@ -92,7 +92,7 @@ class AsyncShapes(concoord.aio.Proxy):
     def __init__(
         self,
         bootstrap: str = '',
-        timeout: float = 60,
+        timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
         *,

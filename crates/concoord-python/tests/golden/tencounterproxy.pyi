@@ -18,7 +18,7 @@ class TenCounter(concoord.Proxy):
     def __init__(
         self,
         bootstrap: str = '',
-        timeout: float = 60,
+        timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
         *,

@@ -1,6 +1,7 @@
 """Correct uses of proxies, with their expected types. This file is never run."""
 
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Any
 
 import rooms
@@ -23,6 +24,7 @@ def calls(local: LocalCounter, counter: Counter, lock: Lock, barrier: Barrier) -
     assert_type(counter.increment_and_get(by=2), int)
     with lock as token:
         assert_type((token, lock.acquire(timeout=1), lock.lost), tuple[int, bool, bool])
+    assert_type((lock.acquire(timeout="1s"), barrier.wait(timedelta(1))), tuple[bool, int])
     assert_type(barrier.parties, int)
     return counter
 
@@ -31,7 +33,9 @@ async def awaited(counter: aio.Counter, lock: aio.Lock, barrier: aio.Barrier) ->
     assert_type(await counter.increment_and_get(by=2), int)
     async with lock as token:
         assert_type((token, await lock.acquire(timeout=1)), tuple[int, bool])
-    assert_type(await barrier.parties(), int)
+    assert_type((await barrier.parties(), await barrier.wait("1s")), tuple[int, int])
+    assert_type(await aio.RateLimiter("", "5s", rate=1, per="1m").acquire(), float)
+    assert_type(proxy.RateLimiter(rate=1).acquire(timeout=timedelta(1)), float)
 
 
 async def containers_without_arguments(m: Map, awaited: aio.Map) -> Map[str, int]:

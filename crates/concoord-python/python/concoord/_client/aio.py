@@ -7,6 +7,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from concoord._argument_types import check_callable, check_type, wrong_type
 from concoord._block import open_block, outside_of_block, refuse_in_block
 from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.ownership import (
@@ -21,12 +22,14 @@ from concoord._client.proxy import (
     SESSION_ENDED,
     WATCH,
     check_arguments,
+    check_token,
     described,
     parties,
 )
-from concoord._client.session import Session
+from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
+from concoord._duration import Duration, to_seconds
 from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
@@ -111,7 +114,7 @@ class Proxy(Subscriptable):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | Proxy | None = None,
         **arguments: Any,
@@ -123,12 +126,13 @@ class Proxy(Subscriptable):
         first call creates the object with them if it does not exist. If it exists with another
         limit, the call raises `LimitError`.
         """
+        check_type("name", name, str, "a str")
         check_arguments(type(self), arguments)
         if session is None:
-            self._client = Client.lazy(bootstrap, timeout, type(self), name)
+            self._client = Client.lazy(*connection_arguments(bootstrap, timeout), type(self), name)
             self._ownership = Ownership.OWNED
         else:
-            self._borrow_session(session._client.object(type(self), name))  # noqa: SLF001 - of this module
+            self._borrow_session(lending_client(session).object(type(self), name))
         if arguments:
             self._client = self._client.created_with(arguments)
         # The latest watch, unless it is known to have begun.
@@ -171,6 +175,9 @@ class Proxy(Subscriptable):
         With `token`, they run while that fencing token of `holder` is valid, whoever has got it. An
         object of your own class needs this form.
         """
+        check_token(token)
+        if not isinstance(getattr(holder, "_client", None), Client):
+            raise wrong_type("holder", holder, "a proxy")
         if token is None:
             if not isinstance(holder, Holder):
                 message = (
@@ -349,13 +356,14 @@ class ConditionHolder(Holder):
 
     __slots__ = ()
 
-    async def wait_for(self, predicate: Callable[[], Any], timeout: float | None = None) -> Any:
+    async def wait_for(self, predicate: Callable[[], Any], timeout: Duration | None = None) -> Any:
         """Wait until `predicate()` is true, for at most `timeout` seconds. Return its last result.
 
         The predicate runs in this process. The task must hold the lock, as for `wait`, and holds it
         whenever the predicate runs.
         """
-        end = None if timeout is None else time.monotonic() + timeout
+        check_callable("predicate", predicate)
+        end = None if timeout is None else time.monotonic() + to_seconds("timeout", timeout)
         while not (result := predicate()):
             remaining = None if end is None else end - time.monotonic()
             if remaining is not None and remaining <= 0:

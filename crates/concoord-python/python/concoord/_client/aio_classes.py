@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from concoord._client.aio import Proxy
-from concoord._client.proxy import class_from
+from concoord._client.proxy import check_class, class_from
 from concoord._interface import interface_of
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ def proxy_for(cls: type) -> Any:
     Type checkers find a missing `await`. They know the methods of the class only in a proxy that
     `concoord object --aio` has written.
     """
+    check_class(cls)
     return awaited_class(interface_of(cls), Proxy)
 
 

@@ -11,6 +11,7 @@ from concoord._client.proxy import Proxy, class_from
 from concoord._client.source import class_name
 from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import LocalObject, builtin_interface, builtin_roles
+from concoord._duration import Duration, optional_seconds
 from concoord._interface import INIT, parse_interface
 
 if TYPE_CHECKING:
@@ -146,13 +147,13 @@ def _text(method: str) -> Callable[[Local], str]:
     return lambda local: str(local._call(method))  # noqa: SLF001 - `Local` is defined here
 
 
-def _wait_for(self: Any, predicate: Callable[[], Any], timeout: float | None = None) -> Any:
+def _wait_for(self: Any, predicate: Callable[[], Any], timeout: Duration | None = None) -> Any:
     """Wait until `predicate()` is true, for at most `timeout` seconds. Return its last result.
 
     The predicate runs in this process. The caller must hold the lock, as for `wait`, and holds it
     whenever the predicate runs.
     """
-    end = None if timeout is None else time.monotonic() + timeout
+    end = None if timeout is None else time.monotonic() + optional_seconds("timeout", timeout)
     while not (result := predicate()):
         remaining = None if end is None else end - time.monotonic()
         if remaining is not None and remaining <= 0:

@@ -6,14 +6,23 @@ files, which type checkers and `pkgutil` need. The modules of later classes are 
 
 from __future__ import annotations
 
+import importlib
 import sys
 from importlib.machinery import ModuleSpec
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import BUILTIN_CLASSES
 
 if TYPE_CHECKING:
     from types import ModuleType
+
+READY_MADE = ("Jobs", "RateLimiter", "Schedule")
+"""The hosted classes that come with ConCoord, and have proxies for threads and for asyncio."""
+
+
+def ready_made_proxy(package: str, name: str) -> Any:
+    """Import one of `READY_MADE` from its module in `concoord.proxy` or `concoord.aio`."""
+    return getattr(importlib.import_module(f"{package}.{name.lower()}"), name)
 
 
 class ClassModules:

@@ -11,6 +11,7 @@ from concoord._block import refuse_in_block
 from concoord._client.existence import proxy_parts
 from concoord._client.proxy import Proxy
 from concoord._concoord import POLL_WAIT_SECONDS, decode_event
+from concoord._duration import Duration, optional_seconds
 from concoord.exception import ClosedError
 
 if TYPE_CHECKING:
@@ -101,11 +102,12 @@ class _Reader:
         return f"<{type(self).__name__} of {client.name!r} at {client.bootstrap}: {self.position}>"
 
 
-def _end_of(timeout: float | None) -> float:
-    if timeout is not None and not timeout >= 0:
+def _end_of(timeout: Duration | None) -> float:
+    seconds: float | None = optional_seconds("timeout", timeout)
+    if seconds is not None and not seconds >= 0:
         message = f"the timeout must be None or at least 0 seconds, not {timeout!r}"
         raise ValueError(message)
-    return math.inf if timeout is None else time.monotonic() + timeout
+    return math.inf if seconds is None else time.monotonic() + seconds
 
 
 class Events(_Reader):
@@ -113,7 +115,7 @@ class Events(_Reader):
 
     __slots__ = ()
 
-    def next(self, timeout: float | None = None) -> Event | None:
+    def next(self, timeout: Duration | None = None) -> Event | None:
         """Return the next event, or `None` if the object publishes none within `timeout` seconds.
 
         With a timeout of 0, it returns `None` only if the reader has the events of all finished
@@ -161,7 +163,7 @@ class AsyncEvents(_Reader):
 
     __slots__ = ()
 
-    async def next(self, timeout: float | None = None) -> Event | None:
+    async def next(self, timeout: Duration | None = None) -> Event | None:
         """Return the next event, or `None` after `timeout` seconds, as `Events.next` does."""
         end = _end_of(timeout)
         while not self._page and not self._is_closed:

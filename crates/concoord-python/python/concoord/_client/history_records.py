@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import math
 import re
 import sys
 import time
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._block import refuse_in_block
 from concoord._concoord import history_page
+from concoord._duration import Duration, to_seconds
 from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -30,6 +32,7 @@ START = "0.0"
 FOLLOW_SECONDS = 0.2
 """The pause between two queries that follow the history."""
 
+AGE_SECONDS_MAX = 1e9
 EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
@@ -88,8 +91,8 @@ class History:
         client: Client,
         selection: tuple[str | None, str | None, str | None],
         *,
-        since: datetime | timedelta | None,
-        until: datetime | timedelta | None,
+        since: datetime | Duration | None,
+        until: datetime | Duration | None,
         after: str | None,
         limit: int | None,
         follow: bool,
@@ -109,7 +112,7 @@ class History:
             raise ValueError(message)
         self.complete_since = None
         self._client = client.without_object()
-        self._selection = (*selection, _milliseconds(since), _milliseconds(until))
+        self._selection = (*selection, _milliseconds("since", since), _milliseconds("until", until))
         self._before: str | None = None
         self._after = START if after is None and follow else after
         self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
@@ -193,13 +196,19 @@ def _time(milliseconds: int) -> datetime:
     return EPOCH + timedelta(milliseconds=milliseconds)
 
 
-def _milliseconds(when: object) -> int | None:
+def _milliseconds(name: str, when: object) -> int | None:
     """Convert a time, or an age."""
     if when is None:
         return None
-    if isinstance(when, timedelta):
-        when = datetime.now(timezone.utc) - when
-    if not isinstance(when, datetime):
-        message = f"since and until take a datetime, or an age as a timedelta, not {when!r}"
-        raise TypeError(message)
-    return max(0, (when.astimezone() - EPOCH) // timedelta(milliseconds=1))
+    if isinstance(when, datetime):
+        return max(0, (when.astimezone() - EPOCH) // timedelta(milliseconds=1))
+    try:
+        age = to_seconds(name, when)
+    except (TypeError, ValueError) as error:
+        message = f"{name} must be a datetime, or an age such as '1h30m', not {when!r:.60}"
+        raise type(error)(message) from None
+    # A result of `time.time()` would be an age of decades, and select the wrong records.
+    if not isinstance(when, timedelta) and not abs(age) < AGE_SECONDS_MAX:
+        message = f"{name}={when!r} is too large for an age: give a point in time as a datetime"
+        raise ValueError(message)
+    return max(0, math.floor((time.time() - age) * 1000))

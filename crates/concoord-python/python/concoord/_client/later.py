@@ -14,6 +14,7 @@ from concoord._client.green import wait_readable
 from concoord._client.ownership import closed_client
 from concoord._client.proxy import Proxy
 from concoord._concoord import Gather
+from concoord._duration import Duration, optional_seconds
 from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
@@ -142,15 +143,15 @@ class Pending(Future[Any]):
         super().__init__()
         self._proxy = proxy
 
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: Duration | None = None) -> Any:
         """Send the collected calls. Return the result of this one."""
         self._proxy.flush()
-        return super().result(timeout)
+        return super().result(optional_seconds("timeout", timeout))
 
-    def exception(self, timeout: float | None = None) -> BaseException | None:
+    def exception(self, timeout: Duration | None = None) -> BaseException | None:
         """Send the collected calls. Return the exception of this one, or `None`."""
         self._proxy.flush()
-        return super().exception(timeout)
+        return super().exception(optional_seconds("timeout", timeout))
 
 
 class BatchProxy(FutureProxy):

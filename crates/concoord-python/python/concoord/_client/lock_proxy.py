@@ -10,6 +10,7 @@ import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from concoord._argument_types import check_callable
 from concoord._block import open_block, refuse_in_block
 from concoord._client.ownership import (
     Ownership,
@@ -21,6 +22,7 @@ from concoord._client.ownership import (
 from concoord._client.proxy import Proxy
 from concoord._client.session import LostEvent, Session
 from concoord._concoord import NativeMethod
+from concoord._duration import Duration
 from concoord._old_names import keep_old_name
 from concoord.exception import ConcoordError
 
@@ -54,7 +56,7 @@ class Holder(Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -64,6 +66,8 @@ class Holder(Proxy):
 
         If the lock is lost, or may be, another thread calls `on_lost`.
         """
+        if on_lost is not None:
+            check_callable("on_lost", on_lost)
         super().__init__(bootstrap, timeout, name, session, **arguments)
         self._on_lost = on_lost
         if on_lost is not None:

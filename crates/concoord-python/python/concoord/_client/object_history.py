@@ -8,22 +8,24 @@ from concoord._client.existence import proxy_parts
 from concoord._client.history_records import History
 
 if TYPE_CHECKING:
-    from datetime import datetime, timedelta
+    from datetime import datetime
+
+    from concoord._duration import Duration
 
 
 def history(
     proxy: object,
     *,
     token: str | None = None,
-    since: datetime | timedelta | None = None,
-    until: datetime | timedelta | None = None,
+    since: datetime | Duration | None = None,
+    until: datetime | Duration | None = None,
     after: str | None = None,
     limit: int | None = None,
     follow: bool = False,
 ) -> History:
     """Return which client changed a proxy's object, for `for` or `async for`, newest first.
 
-    >>> for record in concoord.history(alice, since=timedelta(hours=1)):
+    >>> for record in concoord.history(alice, since="1h"):
     ...     print(record.time, record.method, record.args, record.value)
 
     It needs the right `admin` on the object. `Session.history` explains the options.

@@ -7,15 +7,17 @@ import inspect
 import itertools
 import math
 import sys
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, SupportsIndex, TypeVar
 
+from concoord._argument_types import check_type
 from concoord._block import outside_of_block
 from concoord._client.batch import Batch
 from concoord._client.ownership import Ownership, closed_client
-from concoord._client.session import Session
+from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.source import Style, class_name, class_source
 from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
+from concoord._duration import Duration
 from concoord._interface import CREATE, INIT, interface_of, parse_interface
 from concoord._old_names import keep_old_name
 from concoord.exception import (
@@ -76,7 +78,7 @@ class Proxy(Subscriptable):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         **arguments: Any,
@@ -89,7 +91,7 @@ class Proxy(Subscriptable):
         server to ask. `"10.0.0.1:14000?key=/run/secrets/web"` names the file with this program's
         token, as does the variable `CONCOORD_KEY_FILE`.
 
-        A call that gets no reply within `timeout` seconds raises `CallTimeoutError`. A call that
+        A call that gets no reply within `timeout` raises `CallTimeoutError`. A call that
         waits for other clients, such as `acquire`, may take longer. `name` is the name of the
         object. The first call creates the object. With `session` instead of `bootstrap`, the proxy
         borrows the session of another proxy or a `Session`. The locks of both are then lost
@@ -99,14 +101,15 @@ class Proxy(Subscriptable):
         value=2)`. They create the object if it does not exist. If it exists with another limit,
         this raises `LimitError`.
         """
+        check_type("name", name, str, "a str")
         check_arguments(type(self), arguments)
         if session is None:
-            self._own_session(self._new_client(bootstrap, timeout, name))
+            self._own_session(self._new_client(*connection_arguments(bootstrap, timeout), name))
         elif bootstrap:
             message = "give either bootstrap or session: a session is already connected"
             raise ValueError(message)
         else:
-            self._borrow_session(session._client.object(type(self), name))  # noqa: SLF001
+            self._borrow_session(lending_client(session).object(type(self), name))
         if arguments:
             self._use(self._client.created_with(arguments))
             # Create the object now, so that another limit raises `LimitError` here.
@@ -147,6 +150,7 @@ class Proxy(Subscriptable):
         With `token`, the calls run while that fencing token of `holder` is valid, whoever has got
         it. An object of your own class needs this form.
         """
+        check_token(token)
         guard = None
         if isinstance(holder, Proxy):
             guard = holder._client_and_token() if token is None else (holder._client, token)
@@ -265,6 +269,18 @@ def check_arguments(proxy: type, arguments: dict[str, Any]) -> None:
         inspect.signature(init).bind(None, **arguments)
 
 
+def check_class(cls: object) -> None:
+    """Raise `TypeError` unless the argument of `proxy_for` is a class."""
+    if not isinstance(cls, type):
+        message = f"proxy_for takes a class, not {cls!r}"
+        raise TypeError(message)
+
+
+def check_token(token: object) -> None:
+    """Raise `TypeError` unless the argument of `guarded_by` is an int or `None`."""
+    check_type("token", token, SupportsIndex | None, "a fencing token, which is an int")
+
+
 def parties(description: dict[str, Any]) -> list[Party]:
     """Extract the holders from the description of an object."""
     holders = description["holders"]
@@ -301,7 +317,7 @@ class ProxyType(Protocol[T_co]):
     def __call__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         **arguments: Any,
@@ -316,24 +332,24 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     Use the proxy like an object of the class. `with` and `concoord.close` close it. Type checkers
     take it for such an object, and know the members of `Proxy` after `isinstance(proxy, Proxy)`.
     """
-    if not isinstance(cls, type):
-        message = f"proxy_for takes a class, not {cls!r}"
-        raise TypeError(message)
+    check_class(cls)
     # `pickle` looks for the class in the module that created it.
     module = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001
     proxy: ProxyType[T] = class_from(interface_of(cls), Proxy, module)
     return proxy
 
 
-def connect(bootstrap: str, timeout: float = 60, *, cls: str = "", name: str = "") -> Any:
+def connect(bootstrap: str, timeout: Duration = 60, *, cls: str = "", name: str = "") -> Any:
     """Connect to an object without its class. The replicas describe its methods.
 
     `cls` is the dotted name of the class, which may also be written in Rust. The default is the
     class of the cluster's default object. `name` is the name of the object.
     """
+    check_type("cls", cls or "", str, "a name such as 'bank.Account'")
+    check_type("name", name, str, "a str")
     # The client takes the name of the class from a proxy class.
     named = type("Proxy", (Proxy,), {"_class": cls}) if cls else None
-    client = Client(bootstrap, timeout, named, name)
+    client = Client(*connection_arguments(bootstrap, timeout), named, name)
     try:
         described_class = class_from(parse_interface(client.interface()), Proxy, __name__)
     except (ValueError, SyntaxError) as error:

@@ -8,15 +8,17 @@ import time
 import weakref
 from typing import TYPE_CHECKING
 
+from concoord._argument_types import check_callable, check_type, wrong_type
 from concoord._client.history_records import History
 from concoord._client.object_names import ObjectNames, _dotted_name
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
+from concoord._duration import Duration, to_seconds
 from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import datetime, timedelta
+    from datetime import datetime
 
     from typing_extensions import Self
 
@@ -33,9 +35,9 @@ class Session:
 
     __slots__ = ("_client",)
 
-    def __init__(self, bootstrap: str, timeout: float = 60) -> None:
+    def __init__(self, bootstrap: str, timeout: Duration = 60) -> None:
         """Connect to the replicas at `bootstrap`, as `Proxy` does."""
-        self._client = Client(bootstrap, timeout, None)
+        self._client = Client(*connection_arguments(bootstrap, timeout), None)
 
     @classmethod
     def _of(cls, client: Client) -> Self:
@@ -64,6 +66,7 @@ class Session:
         shorter, or that begins while the callback runs, but it never misses a loss. Exceptions of
         the callback are ignored.
         """
+        check_callable("callback", callback)
         run = _Listener(self._client, callback).run
         threading.Thread(target=run, name="concoord-session", daemon=True).start()
 
@@ -102,8 +105,8 @@ class Session:
         name: str | None = None,
         *,
         token: str | None = None,
-        since: datetime | timedelta | None = None,
-        until: datetime | timedelta | None = None,
+        since: datetime | Duration | None = None,
+        until: datetime | Duration | None = None,
         after: str | None = None,
         limit: int | None = None,
         follow: bool = False,
@@ -114,7 +117,7 @@ class Session:
         `admin`. `cls` is a class, a proxy class, or a name with or without the module.
 
         - `token` selects what clients with this name in their token did.
-        - `since` and `until` are times, or ages. `until` itself is excluded.
+        - `since` and `until` are times, or ages such as `"1h"`. `until` itself is excluded.
         - `after` is the position of a record. The records after it come oldest first.
         - With `follow`, the records come oldest first, and the loop waits for new ones.
 
@@ -154,6 +157,20 @@ class Session:
         return f"<Session at {self._client.bootstrap}: {self.state}>"
 
 
+def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:
+    """Check the first two arguments of a proxy or a session. Return them as `Client` takes them."""
+    check_type("bootstrap", bootstrap, str, "a str such as '10.0.0.1:14000,10.0.0.2:14000'")
+    return bootstrap, to_seconds("timeout", timeout)
+
+
+def lending_client(session: object) -> Client:
+    """Return the client of the argument `session` of a proxy."""
+    client = getattr(session, "_client", None)
+    if not isinstance(client, Client):
+        raise wrong_type("session", session, "a Session, such as proxy.session")
+    return client
+
+
 def _state(client: Client) -> tuple[str, float]:
     state, seconds, _, losses = client.health()
     lost = state == "doubtful" or (state == "none" and losses)
@@ -177,9 +194,9 @@ class LostEvent:
         self.is_set = is_set
         self._losses = losses
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the event is set, for at most `timeout` seconds. Return whether it was set."""
-        end = None if timeout is None else time.monotonic() + timeout
+        end = None if timeout is None else time.monotonic() + to_seconds("timeout", timeout)
         before = self._losses()
         while not self.is_set() and self._losses() == before:
             remaining = POLL_SECONDS if end is None else end - time.monotonic()

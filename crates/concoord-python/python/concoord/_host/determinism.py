@@ -112,6 +112,11 @@ def is_loading() -> bool:
     return _loading is not None
 
 
+def is_version_1() -> bool:
+    """Return whether the running code of a hosted class can use only what release 2.0 has."""
+    return _version.is_old_worker() and not is_loading()
+
+
 def begin(index: int, time_ms: int) -> None:
     """Begin a log entry. From now on, non-deterministic operations are refused."""
     global _index, _time_ns, _guarded, _in_step
@@ -221,6 +226,7 @@ def _install_time() -> None:
         setattr(time_module, f"{name}_ns", nanoseconds)
     patch: Any = time_module
     patch.clock_gettime, patch.clock_gettime_ns = seconds, nanoseconds
+    os.times = lambda: os.times_result((seconds(), 0.0, 0.0, 0.0, seconds()))
     patch.gmtime = lambda secs=None: real["gmtime"](seconds() if secs is None else secs)
     patch.localtime = lambda secs=None: real["localtime"](seconds() if secs is None else secs)
     asctime, ctime = patch.asctime, patch.ctime

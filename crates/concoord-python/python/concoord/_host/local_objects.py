@@ -8,8 +8,10 @@ import functools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _findings
+from concoord._argument_types import check_type
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
 from concoord._concoord import decode
+from concoord._duration import Duration, with_units
 from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
 from concoord._host.callers import Caller
@@ -62,6 +64,8 @@ class LocalObjects:
 
     def __init__(self, *classes: type) -> None:
         """Host these classes, and those that they need."""
+        for cls in classes:
+            check_type("each of classes", cls, type, "a class")
         classes = (*classes, *needed_by(classes))
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
         self._step = self._clock_ms = 0
@@ -86,6 +90,8 @@ class LocalObjects:
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
         refuse_in_block("a search for objects")
+        check_type("prefix", prefix, str, "a str")
+        check_type("after", after, str | None, "a str")
         class_name, _ = self._key(cls, "")
         with _Isolated(self._host):
             return self._host.names(class_name, after, self._host.count(class_name), prefix)
@@ -118,12 +124,12 @@ class LocalObjects:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
         return _Transaction(self)
 
-    def advance(self, seconds: float = 0, **units: float) -> None:
+    def advance(self, seconds: Duration = 0, **units: float) -> None:
         """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`.
 
         Then raise the first exception of a timer or hook, if there was one. A replica only logs it.
         """
-        passed = datetime.timedelta(seconds=seconds, **units)
+        passed = with_units(seconds, units)
         if passed < datetime.timedelta():
             message = "time can't go back"
             raise ValueError(message)
@@ -158,6 +164,8 @@ class LocalObjects:
             raise first
 
     def _key(self, cls: type, name: str) -> Key:
+        check_type("cls", cls, type, "a class")
+        check_type("name", name, str, "a str")
         if cls not in self._names:
             message = f"{cls.__name__} is not among the classes of LocalObjects(...)"
             raise TypeError(message)

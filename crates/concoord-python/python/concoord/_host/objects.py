@@ -15,7 +15,7 @@ from __future__ import annotations
 import collections
 import gc
 import itertools
-import os
+import posix
 import sys
 from typing import TYPE_CHECKING
 
@@ -354,8 +354,8 @@ class Objects:
 
 
 def _real_time() -> float:
-    """Return seconds. In a worker, the module `time` has the time of the log."""
-    return os.times().elapsed
+    """Return seconds. In a worker, the modules `time` and `os` have the time of the log."""
+    return posix.times().elapsed
 
 
 def _warn_of_pause(key: Key) -> None:

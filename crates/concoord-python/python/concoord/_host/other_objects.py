@@ -6,7 +6,6 @@ import functools
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from concoord._host import determinism
-from concoord._host import version as _version
 from concoord._host import waits as _waits
 from concoord._in_process import InProcess
 from concoord._interface import ATOMIC
@@ -62,14 +61,10 @@ def set_objects(objects: Objects | None) -> Objects | None:
     return before
 
 
-def _is_version_1() -> bool:
-    return _version.is_worker and _version.current < _version.V2 and not determinism.is_loading()
-
-
 def _current(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Objects:
     if _objects is not None:
         return _objects
-    if _is_version_1():
+    if determinism.is_version_1():
         message = f"{function} needs ConCoord 2.1 or later on all replicas"
     elif determinism.is_loading():
         message = in_constructor.format(function)
@@ -91,7 +86,7 @@ def atomic(method: F) -> F:
     @functools.wraps(method)
     def run(*args: Any, **kwargs: Any) -> Any:
         # Outside of a replicated state there is nothing to undo.
-        if _objects is None and not _is_version_1():
+        if _objects is None and not determinism.is_version_1():
             return method(*args, **kwargs)
         return _current("concoord.atomic").run_atomic(run, lambda: method(*args, **kwargs))
 
@@ -125,7 +120,7 @@ def hosted_class(name: str, function: str) -> type[Any]:
 
 def object_name() -> str:
     """Return the name of the object whose method is running. The default object has the name ""."""
-    if _is_version_1():
+    if determinism.is_version_1():
         _current("concoord.object_name")
     return _waits.current().name
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 import bisect
 import contextlib
 import copyreg
-import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from concoord._duration import Duration, to_seconds
 from concoord._host import determinism
 from concoord._host.version import is_old_worker
 from concoord._old_names import keep_old_name
@@ -250,15 +250,14 @@ class Waits:
             _leave_queue(parked)
         return parked
 
-    def set_timer(self, seconds: float, method: str, args: Any, kwargs: Any) -> int:
+    def set_timer(self, seconds: Any, method: str, args: Any, kwargs: Any) -> int:
         """Set a timer of the current object. Return its number."""
         self._check_may_change("call_later")
         if not isinstance(method, str):
             message = "call_later needs the name of a method, as a str"
             raise TypeError(message)
-        if isinstance(seconds, datetime.timedelta) and not is_old_worker():
-            message = "call_later needs seconds, not a timedelta: pass its total_seconds()"
-            raise TypeError(message)
+        if not determinism.is_version_1():
+            seconds = to_seconds("seconds", seconds)
         due = min(self.clock + max(0, -int(-seconds * 1000 // 1)), DUE_MAX_MS)
         return self._add_timer(due, method, args, kwargs)
 
@@ -391,13 +390,15 @@ def separate(name: str = "") -> Iterator[None]:
         _current = previous
 
 
-def call_later(seconds: float, method: str, /, *args: Any, **kwargs: Any) -> int:
-    """Call a method of the current object after some seconds. Return a number for `cancel_later`.
+def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> int:
+    """Call a method of the current object after a duration. Return a number for `cancel_later`.
 
     Use it in methods of replicated objects. All replicas make the call at the same place among the
     calls of clients. The time is that of the cluster's clock, which stands still while there is no
     leader. The call is never made with the current log entry, even if `seconds` is 0. Its result is
     ignored, and an exception is logged.
+
+    While the cluster has the version of release 2.0, `seconds` must be a number.
     """
     if check_method is not None and isinstance(method, str):
         check_method(method)

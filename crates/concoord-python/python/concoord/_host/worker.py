@@ -12,12 +12,18 @@ import signal
 import sys
 from pathlib import Path
 
+from concoord import _duration
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
 from concoord._host import determinism, version
 from concoord._host.version1 import BlockHost
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
+
+RANDOM_ADDRESSES = (
+    "WARNING: this sandbox forbids fixed memory addresses ({}). So the order of a set whose items "
+    "contain None may differ between replicas: use Python 3.12 or later, or sort such sets\n"
+)
 
 
 def _restart_deterministic() -> None:
@@ -26,9 +32,12 @@ def _restart_deterministic() -> None:
     if STARTED in os.environ:
         del os.environ[STARTED]
         return
-    # If a sandbox forbids this, only classes that print or sort addresses are affected.
-    with contextlib.suppress(OSError):
+    try:
         Worker.disable_address_randomization()
+    except OSError as error:
+        # From 3.12 on, only classes that print or sort addresses are affected.
+        if sys.version_info < (3, 12):
+            sys.stderr.write(RANDOM_ADDRESSES.format(error))
     _close_files_on_exec()
     os.execve(sys.executable, sys.orig_argv, {**os.environ, **wanted})  # noqa: S606 - this program
 
@@ -54,6 +63,7 @@ def main() -> None:
         os.dup2(devnull.fileno(), 0)
     determinism.install()
     version.is_worker = True
+    _duration.needs_numbers = determinism.is_version_1
     worker.serve(BlockHost())
 
 

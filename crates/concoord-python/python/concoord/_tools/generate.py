@@ -16,12 +16,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._client.source import Style, class_name, class_source
+from concoord._host.class_names import classes_named
 from concoord._host.load import LoadError, load_class
 from concoord._interface import INIT, Interface, Method, Parameter, interface_of
 from concoord._tools.annotations import Annotations
+from concoord._tools.terminal import complain, one_line, write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+
+COMMAND = "concoord object"
 
 BASES = {0: "Proxy", 1: "Proxy", 2: "BatchProxy", 3: "AsyncProxy"}
 """The base class of the proxy, for each number that `-p` accepts.
@@ -73,7 +77,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Return 4 if a class can't be loaded, 3 if a file is out of date, 1 if it can't be written.
     """
     options = _parser().parse_args(arguments)
-    log = print if options.verbose else lambda *_: None
+
+    def log(text: str) -> None:
+        if options.verbose:
+            write(one_line(text))
+
     try:
         modules = _load(options.objectname, log)
         log("Creating the proxy")
@@ -88,16 +96,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for path, source in files.items():
             _replace(path, source)
     except (LoadError, GenerateError) as error:
-        print(f"concoord object: {error}", file=sys.stderr)  # noqa: T201
+        complain(COMMAND, error)
         return 4 if isinstance(error, LoadError) else 1
     for path in modules:
-        print("Client proxy file created with name: ", path)  # noqa: T201
+        write(f"Client proxy file created with name:  {one_line(path)}")
     return 0
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="concoord object",
+        prog=COMMAND,
         description="Write the proxy of a class beside its source.",
     )
     parser.add_argument(
@@ -145,12 +153,7 @@ def _dotted(name: str) -> str:
     """Add the module to a short name, if one file of the current folder defines that class."""
     if not name.isidentifier():
         return name
-    definition = re.compile(rf"^class {name}\b".encode(), re.MULTILINE)
-    files = [
-        file for file in Path.cwd().glob("*.py") if os.access(file, os.R_OK) and file.is_file()
-    ]
-    texts = {file.stem: file.read_bytes() for file in files if not file.stem.endswith("proxy")}
-    found = sorted(f"{module}.{name}" for module, text in texts.items() if definition.search(text))
+    found = classes_named(name)
     if len(found) > 1:
         message = f"{name} is ambiguous: write {' or '.join(found)}"
         raise LoadError(message)
@@ -215,7 +218,7 @@ def _constructor(interface: Interface, style: Style) -> Method:
     lender = "concoord.Session | concoord.aio.Proxy" if style.is_awaited else "concoord.Session"
     own = {
         "bootstrap": ("''", "str"),
-        "timeout": ("60", "float"),
+        "timeout": ("60", "concoord.Duration"),
         "name": ("''", "str"),
         "session": ("None", f"{lender} | None"),
     }
@@ -234,12 +237,12 @@ def _check(files: dict[Path, str]) -> int:
     code = 0
     for path, source in files.items():
         try:
-            if path.read_text(encoding="utf-8", errors="replace") == source:
+            if path.read_text(encoding="utf-8-sig", errors="replace") == source:
                 continue
             problem = "is out of date"
         except OSError as error:
             problem = f"can't be read: {error.strerror}"
-        print(f"concoord object: {path} {problem}", file=sys.stderr)  # noqa: T201
+        complain(COMMAND, f"{path} {problem}")
         code = 3
     return code
 
@@ -247,12 +250,12 @@ def _check(files: dict[Path, str]) -> int:
 def _warn_of_dropped(path: Path, names: list[str]) -> None:
     """Name the classes whose proxies the file has now, and will lose."""
     try:
-        header = path.read_text(encoding="utf-8", errors="replace").partition("\n")[0]
+        header = path.read_text(encoding="utf-8-sig", errors="replace").partition("\n")[0]
     except OSError:
         return
     if dropped := [name for name in re.findall(r" -o ([\w.]+)", header) if name not in names]:
         message = f"{path} loses the proxies of {', '.join(dropped)}: to keep one, add it with -o"
-        print(f"concoord object: {message}", file=sys.stderr)  # noqa: T201
+        complain(COMMAND, message)
 
 
 def _replace(path: Path, source: str) -> None:

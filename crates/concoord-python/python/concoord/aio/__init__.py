@@ -6,10 +6,10 @@
 ...         hits = Counter("127.0.0.1:14000", name="hits")
 ...         await hits.increment()
 
-Each built-in class has a proxy class of the same name here. `proxy_for` creates the proxy class of
-any other class. Each task is a separate caller: a lock that one task acquired is not held by
-another. If a task is cancelled during a call, the client cancels the call, or undoes it if it has
-already acquired a lock or taken an item.
+Each built-in class has a proxy class of the same name here, as have `Jobs`, `RateLimiter` and
+`Schedule`. `proxy_for` creates the proxy class of any other class. Each task is a separate caller:
+a lock that one task acquired is not held by another. If a task is cancelled during a call, the
+client cancels the call, or undoes it if it has already acquired a lock or taken an item.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any
 from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
 from concoord._client.aio_classes import awaited_class, proxy_for
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
+from concoord._client.class_modules import READY_MADE, ready_made_proxy
 from concoord._client.pages import with_pages
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
@@ -26,6 +27,8 @@ __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
 
 def __getattr__(name: str) -> Any:
     """Create the proxy class of a built-in class at its first use."""
+    if name in READY_MADE:
+        return ready_made_proxy(__name__, name)
     interface = interface_by_name(name)
     holder = ConditionHolder if name == "Condition" else Holder
     base = base_class(roles_by_name(name), Proxy, holder)

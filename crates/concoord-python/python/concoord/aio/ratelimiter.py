@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING
 
 from concoord._client.aio import Proxy
+from concoord._duration import Duration, optional_seconds
 from concoord.object.ratelimiter import check_limit
 from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale, upgrade_advice
 
@@ -28,35 +29,37 @@ class RateLimiter(Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | Proxy | None = None,
         *,
         rate: float,
-        per: float = 1,
+        per: Duration = 1,
         burst: int = 1,
     ) -> None:
         """Allow each key `rate` units in `per` seconds, and `burst` units at once."""
-        check_limit(rate, per, burst)
+        seconds = optional_seconds("per", per)
+        check_limit(rate, seconds, burst)
         super().__init__(bootstrap, timeout, name, session)
-        self._limit = {"rate": rate, "per": per, "burst": burst}
+        self._limit = {"rate": rate, "per": seconds, "burst": burst}
 
     async def acquire(
         self,
         key: str | int = "",
         *,
         cost: int = 1,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> float:
         """Wait until the limit of `key` allows `cost` units. Return the time of the grant."""
         request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
+        seconds = optional_seconds("timeout", timeout)
         start = time.monotonic()
-        granted: float = await request(timeout=timeout)
+        granted: float = await request(timeout=seconds)
         waited = time.monotonic() - start
         if waited > FRESH_SECONDS and is_stale(
             await self._call("now") - granted, cost, self._limit
         ):
-            granted = await request(timeout=timeout and max(0, timeout - waited))
+            granted = await request(timeout=seconds and max(0, seconds - waited))
         return granted
 
     async def refund(self, key: str | int = "", *, cost: int = 1) -> None:

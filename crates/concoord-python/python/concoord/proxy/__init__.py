@@ -1,4 +1,4 @@
-"""The proxies of the built-in objects, as in `from concoord.proxy import Lock`.
+"""The proxies of the built-in and ready-made objects, as in `from concoord.proxy import Lock`.
 
 Each class also has a module, as in `concoord.proxy.lock.Lock`. Type checkers know these modules
 only for the classes of release 2.0.
@@ -8,7 +8,7 @@ import sys
 from typing import Any
 
 from concoord._client.builtin_objects import proxy_class
-from concoord._client.class_modules import ClassModules
+from concoord._client.class_modules import READY_MADE, ClassModules, ready_made_proxy
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))
@@ -16,5 +16,7 @@ sys.meta_path.append(ClassModules(__name__))
 
 def __getattr__(name: str) -> Any:
     """Create a class at its first use."""
+    if name in READY_MADE:
+        return ready_made_proxy(__name__, name)
     globals()[name] = cls = proxy_class(name)
     return cls

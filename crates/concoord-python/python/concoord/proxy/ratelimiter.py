@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._client.proxy import Proxy
 from concoord._client.upgrade_advice import outdated_class
 from concoord._concoord import Client
+from concoord._duration import Duration, optional_seconds
 from concoord.exception import NoSuchMethodError
 from concoord.object.ratelimiter import check_limit
 
@@ -61,12 +62,12 @@ class RateLimiter(Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         *,
         rate: float,
-        per: float = 1,
+        per: Duration = 1,
         burst: int = 1,
     ) -> None:
         """Allow each key `rate` units in `per` seconds. The other arguments are those of `Proxy`.
@@ -76,14 +77,17 @@ class RateLimiter(Proxy):
         With `burst=1`, grants are at least `per / rate` seconds apart. An idle key can use `burst`
         units without waiting. So a window of `per` seconds can have up to `rate + burst - 1` units.
         """
-        check_limit(rate, per, burst)
+        seconds = optional_seconds("per", per)
+        check_limit(rate, seconds, burst)
         super().__init__(bootstrap, timeout, name, session)
-        self._limit = {"rate": rate, "per": per, "burst": burst}
+        self._limit = {"rate": rate, "per": seconds, "burst": burst}
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client.lazy(bootstrap, timeout, type(self), name)
 
-    def acquire(self, key: str | int = "", *, cost: int = 1, timeout: float | None = None) -> float:
+    def acquire(
+        self, key: str | int = "", *, cost: int = 1, timeout: Duration | None = None
+    ) -> float:
         """Wait until the limit of `key` allows `cost` units, and use them.
 
         Callers of one key are served in order. Return the wall clock time of the grant, in seconds
@@ -91,14 +95,15 @@ class RateLimiter(Proxy):
         be longer. `cost` may not exceed `burst`.
         """
         request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
+        seconds = optional_seconds("timeout", timeout)
         start = time.monotonic()
-        granted: float = request(timeout=timeout)
+        granted: float = request(timeout=seconds)
         waited = time.monotonic() - start
         # In a batch, a call has no result yet.
         if granted and waited > FRESH_SECONDS:
             age = self._call("now") - granted
             if is_stale(age, cost, self._limit):
-                granted = request(timeout=timeout and max(0, timeout - waited))
+                granted = request(timeout=seconds and max(0, seconds - waited))
         return granted
 
     def refund(self, key: str | int = "", *, cost: int = 1) -> None:

@@ -1,0 +1,46 @@
+//! Converts the durations in calls of built-in objects to seconds, the only form that replicas take.
+//!
+//! `concoord/_duration.py` reads them. A call whose durations are numbers runs no Python code here.
+
+use concoord_protocol::builtin::Declaration;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyEllipsis, PyFloat, PyInt, PyTuple};
+
+/// The positional and the keyword arguments of a call.
+type Arguments<'py> = (Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
+
+/// Returns the arguments with each duration in seconds. A class without a declaration has none.
+pub(crate) fn in_seconds<'py>(
+    class: Option<&Declaration>,
+    method: &str,
+    args: &Bound<'py, PyTuple>,
+    kwargs: Option<&Bound<'py, PyDict>>,
+) -> PyResult<Arguments<'py>> {
+    let (mut args, mut kwargs) = (args.clone(), kwargs.cloned());
+    for (position, name) in class.into_iter().flat_map(|class| class.durations(method)) {
+        if position < args.len() {
+            if let Some(seconds) = converted(name, &args.get_item(position)?)? {
+                let changed = args.to_list();
+                changed.set_item(position, seconds)?;
+                args = changed.to_tuple();
+            }
+        } else if let Some(keywords) = &mut kwargs
+            && let Some(duration) = keywords.get_item(name)?
+            && let Some(seconds) = converted(name, &duration)?
+        {
+            *keywords = keywords.copy()?;
+            keywords.set_item(name, seconds)?;
+        }
+    }
+    Ok((args, kwargs))
+}
+
+/// Returns the seconds of a duration; `None` if it needs no conversion.
+fn converted<'py>(name: &str, duration: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    let is_number = duration.is_instance_of::<PyInt>() || duration.is_instance_of::<PyFloat>();
+    if is_number || duration.is_none() || duration.is_exact_instance_of::<PyEllipsis>() {
+        return Ok(None);
+    }
+    let reader = duration.py().import("concoord._duration")?;
+    reader.call_method1("optional_seconds", (name, duration)).map(Some)
+}
