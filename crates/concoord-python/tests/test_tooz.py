@@ -28,6 +28,18 @@ print("held", flush=True)
 sys.stdin.readline()
 """
 
+FORKING = """
+import os, sys
+from tooz import coordination
+coordinator = coordination.get_coordinator(sys.argv[1], b"parent")
+coordinator.start()
+coordinator.get_groups().get()
+if os.fork() == 0:
+    print(coordinator.get_members(b"group").get(10), flush=True)
+    os._exit(0)
+os.wait()
+"""
+
 
 def coordinator(cluster: Cluster, member: bytes) -> ConcoordDriver:
     started = coordination.get_coordinator(f"concoord://{cluster.address}?timeout=20", member)
@@ -128,3 +140,15 @@ class _Outcome:
     def get(self) -> BaseException | None:
         self._thread.join()
         return self._error
+
+
+def test_driver_does_what_the_drivers_of_tooz_do(driver: ConcoordDriver) -> None:
+    assert driver.get_lock(b"lock").acquire("0.2")
+    assert not driver.get_lock(b"lock").acquire("10ms")
+    elected: list[object] = []
+    driver.join_group_create(b"group")
+    driver.watch_elected_as_leader(b"group", elected.append)
+    driver.run_elect_coordinator()
+    assert len(elected) == 1
+    program = [sys.executable, "-c", FORKING, f"concoord://{driver._bootstrap}?timeout=20s"]
+    assert subprocess.check_output(program, text=True, timeout=30) == "{b'one'}\n"

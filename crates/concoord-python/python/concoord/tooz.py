@@ -2,8 +2,8 @@
 
 Options follow a `?`:
 
-- `timeout`: how many seconds a call may take (30)
-- `connect_timeout`: how many seconds `start` waits for the cluster (5)
+- `timeout`: how long a call may take (`30s`)
+- `connect_timeout`: how long `start` waits for the cluster (`5s`)
 - `dns`: the DNS server to ask if the URL contains a domain name instead of addresses
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
@@ -21,6 +22,7 @@ from tooz.coordination import Characteristics, CoordinatorResult
 
 from concoord._client.lock_proxy import native
 from concoord._concoord import Client
+from concoord._duration import Duration, optional_seconds, to_seconds
 from concoord.exception import (
     CallTimeoutError,
     ConcoordError,
@@ -75,11 +77,11 @@ class ConcoordLock(locking.Lock):
 
     def acquire(
         self,
-        blocking: bool | float = True,
+        blocking: bool | Duration = True,
         shared: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
-        """Acquire the lock within `timeout` seconds. A number as `blocking` is also a timeout."""
+        """Acquire the lock within `timeout`. A duration as `blocking` is also a timeout."""
         client = self._latest.client = self._lock.called_by(next(_CALLERS))
         try:
             return self._acquire(client, blocking, shared, timeout)
@@ -89,9 +91,9 @@ class ConcoordLock(locking.Lock):
 
     def __enter__(
         self,
-        blocking: bool | float = True,
+        blocking: bool | Duration = True,
         shared: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Self:
         """Acquire the lock, or raise `LockAcquireFailed`."""
         self._latest.client = None
@@ -118,10 +120,10 @@ class ConcoordLock(locking.Lock):
                 raise error
 
     def _acquire(
-        self, client: Client, blocking: bool | float, shared: bool, timeout: float | None
+        self, client: Client, blocking: bool | Duration, shared: bool, timeout: Duration | None
     ) -> bool:
         if blocking is not True and blocking is not False:
-            blocking, timeout = True, blocking
+            blocking, timeout = True, optional_seconds("blocking", blocking)
         with _failures():
             if not _acquire(client, "read" if shared else "write", blocking, timeout):
                 return False
@@ -207,12 +209,13 @@ class ConcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         settings = utils.collapse(options)
         self._bootstrap = parsed_url.netloc
         if given := [f"{name}={settings[name]}" for name in ("dns", "key") if name in settings]:
-            self._bootstrap += "?" + "&".join(given)
-        self._timeout = float(settings.get("timeout", 30))
-        self._connect_timeout = float(settings.get("connect_timeout", 5))
+            self._bootstrap += "?" + "&".join(option.replace("&", "&&") for option in given)
+        self._timeout = to_seconds("timeout", settings.get("timeout", 30))
+        self._connect_timeout = to_seconds("connect_timeout", settings.get("connect_timeout", 5))
         self._client: Client | None = None
         # Not Tooz's own executor, which takes a second to stop.
         self._executor: ThreadPoolExecutor | None = None
+        self._process = 0
         self._caller = next(_CALLERS)
         self._epochs: dict[bytes, int] = {}
 
@@ -226,7 +229,11 @@ class ConcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             finally:
                 first.close()
             self._client = Client(self._bootstrap, self._timeout, Map, GROUPS)
-        self._executor = ThreadPoolExecutor(1, "concoord-tooz")
+        self._start_executor()
+
+    def _start_executor(self) -> ThreadPoolExecutor:
+        self._executor, self._process = ThreadPoolExecutor(1, "concoord-tooz"), os.getpid()
+        return self._executor
 
     def _stop(self) -> None:
         self._epochs.clear()
@@ -337,10 +344,15 @@ class ConcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
         """Call the callbacks of group changes, and campaign in the watched elections."""
-        results = super().run_watchers(timeout)
-        for group_id in list(self._hooks_elected_leader):
-            results += self._campaign(group_id)
-        return results
+        return super().run_watchers(timeout) + self._campaign_in_all()
+
+    def run_elect_coordinator(self) -> None:
+        """Campaign in the watched elections, and call the callbacks of those that it wins."""
+        self._campaign_in_all()
+
+    def _campaign_in_all(self) -> list[Any]:
+        groups = list(self._hooks_elected_leader)
+        return [result for group_id in groups for result in self._campaign(group_id)]
 
     def _campaign(self, group_id: bytes) -> list[Any]:
         with _failures():
@@ -409,10 +421,12 @@ class ConcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def _submit(self, function: Callable[[], R]) -> CoordinatorResult[R]:
         if self._executor is None:
             raise coordination.ToozError(NOT_STARTED)
-        return CoordinatorResult(self._executor.submit(function), _failures)
+        # A forked process lacks the thread of its parent's executor.
+        executor = self._executor if self._process == os.getpid() else self._start_executor()
+        return CoordinatorResult(executor.submit(function), _failures)
 
 
-def _acquire(client: Client, mode: str, blocking: bool, timeout: float | None) -> bool:
+def _acquire(client: Client, mode: str, blocking: bool, timeout: Duration | None) -> bool:
     seconds = timeout if blocking and timeout is not None else -1
     return bool(client.call(f"acquire_{mode}", blocking, seconds))
 
