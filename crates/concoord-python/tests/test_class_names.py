@@ -106,6 +106,6 @@ def test_quoted_text_can_neither_control_a_terminal_nor_begin_a_line(folder, com
 
 
 def test_names_are_printed_whatever_the_encoding_of_the_output(folder):
-    (folder / "café.py").write_text(SHOP)
-    found = run("check", "café.Shop", PYTHONIOENCODING="ascii")
-    assert found == (0, "No problems found in caf\\xe9.Shop.\n")
+    (folder / "shopé.py").write_text(SHOP)
+    found = run("check", "shopé.Shop", PYTHONIOENCODING="ascii")
+    assert found == (0, "No problems found in shop\\xe9.Shop.\n")
