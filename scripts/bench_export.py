@@ -63,10 +63,11 @@ def calls(program: Path, address: str) -> int:
 
 
 def measure(program: Path, python: Path, accounts: int) -> int:
-    """Start a cluster, and export it under load. Return the memory of the export."""
+    """Start a replica, and export it under load. Return the memory of the export."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "accounts.py").write_text(SOURCE)
-        with running_replicas(program, python, CLASS, folder, durable=True) as (address, _):
+        replica = running_replicas(program, python, CLASS, folder, durable=True, count=1)
+        with replica as (address, _):
             ConCoord(program, address, accounts)
             command = [str(program), "bench", "-b", address, "-o", CLASS, "--method", "transfer"]
             command += ["--args", '["{other}", 1]', "--names", str(accounts), "--seconds", "3600"]

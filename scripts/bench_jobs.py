@@ -138,13 +138,13 @@ def cpu_seconds(pid: int) -> float:
 
 
 @contextlib.contextmanager
-def running_concoord(options: argparse.Namespace) -> Iterator[System]:
-    """Run three durable replicas, and their clients."""
+def running_concoord(options: argparse.Namespace, count: int) -> Iterator[System]:
+    """Run so many durable replicas, and their clients."""
     program, python = options.program.absolute(), options.python.absolute()
     with (
         tempfile.TemporaryDirectory(prefix="concoord-", dir=options.folder.resolve()) as folder,
-        running_replicas(program, python, CLASS, folder, durable=True) as (address, replicas),
-        System("ConCoord, 3 replicas", folder, address, [it.pid for it in replicas]) as system,
+        running_replicas(program, python, CLASS, folder, durable=True, count=count) as (boot, ours),
+        System("ConCoord", folder, boot, [it.pid for it in ours]) as system,
     ):
         for _ in range(options.workers):
             words = "--python", python, "--concurrency", options.concurrency
@@ -172,55 +172,52 @@ def running_dbos(options: argparse.Namespace) -> Iterator[System]:
         yield system
 
 
-def print_head(first: str, last: str = "") -> None:
-    """Print the head of a table of rounds."""
-    print(f"{first:24}{'jobs/s':>8}{'rounds':>16}{'servers ms':>12}{'clients ms':>12}{last:>20}")
-
-
-def print_row(first: str, rounds: list[Figures], last: str = "") -> None:
-    """Print the medians of rounds."""
-    rates, servers, clients = zip(*rounds, strict=True)
-    spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-    print(
-        f"{first:24}{median(rates):8,.0f}{spread:>16}{median(servers):12.2f}"
-        f"{median(clients):12.2f}{last:>20}",
-        flush=True,
+def alternate(systems: dict[str, System], options: argparse.Namespace) -> None:
+    """Measure the systems in alternating rounds, and print the medians."""
+    _warm_up, *rounds = (
+        [system.measure(options.jobs) for system in systems.values()]
+        for _ in range(1 + options.rounds)
     )
+    print(f"{'':24}{'jobs/s':>8}{'rounds':>16}{'servers ms':>12}{'clients ms':>12}")
+    for label, figures in zip(systems, zip(*rounds, strict=True), strict=True):
+        rates, servers, clients = zip(*figures, strict=True)
+        spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
+        print(
+            f"{label:24}{median(rates):8,.0f}{spread:>16}{median(servers):12.2f}"
+            f"{median(clients):12.2f}",
+            flush=True,
+        )
 
 
 def compare_with_dbos(options: argparse.Namespace) -> None:
     """Print jobs per second, processor time per job, and the time to take over."""
-    with running_concoord(options) as ours, running_dbos(options) as theirs:
-        systems = ours, theirs
-        _warm_up, *rounds = (
-            [system.measure(options.jobs) for system in systems] for _ in range(1 + options.rounds)
-        )
-        print_head("")
-        for number, system in enumerate(systems):
-            print_row(system.name, [figures[number] for figures in rounds])
-        for system in systems:
+    with running_concoord(options, 3) as ours, running_dbos(options) as theirs:
+        alternate({ours.name: ours, theirs.name: theirs}, options)
+        for system in ours, theirs:
             print(f"{system.name}: a killed worker's job runs", system.take_over(options.patience))
 
 
 def compare_sleeping(options: argparse.Namespace) -> None:
-    """Print the memory of a replica and the speed of other jobs, as sleeping jobs are added."""
+    """Print the memory of a replica as sleeping jobs are added, and the speed of other jobs."""
     peaks, count = [], 0
-    with running_concoord(options) as system, ThreadPoolExecutor(1) as thread:
+    with running_concoord(options, 1) as system, ThreadPoolExecutor(1) as thread:
 
-        def add_and_measure(more: int) -> list[Figures]:
+        def add_and_run(more: int) -> None:
             system.command(f"sleepers {more}")
-            return [system.measure(options.jobs) for _ in range(1 + options.rounds)][1:]
+            system.measure(options.jobs)
 
-        print_head("sleeping jobs", "peak memory, MiB")
-        for total in [0, *sorted(options.sleepers)]:
-            rounds, peak = thread.submit(add_and_measure, total - count), 0
-            while wait([rounds], timeout=0.5).not_done or not peak:
+        for total in sorted(options.sleepers):
+            work, peak = thread.submit(add_and_run, total - count), 0
+            while wait([work], timeout=0.5).not_done or not peak:
                 peak = max(peak, *map(memory_of, system.servers))
-            print_row(f"{total:,}", rounds.result(), f"{peak / MIB:,.0f}")
+            work.result()
+            print(f"{total:,} sleeping jobs: {peak / MIB:,.0f} MiB at the peak", flush=True)
             peaks.append(peak)
             count = total
-    print(f"The most sleeping jobs take {peaks[-1] / peaks[1]:.2f} times the memory of the fewest.")
-    if peaks[-1] > GROWTH_MAX * peaks[1]:
+        with running_concoord(options, 1) as empty:
+            alternate({"no sleeping jobs": empty, f"{count:,}": system}, options)
+    print(f"The most sleeping jobs take {peaks[-1] / peaks[0]:.2f} times the memory of the fewest.")
+    if peaks[-1] > GROWTH_MAX * peaks[0]:
         sys.exit(f"That is more than {GROWTH_MAX} times.")
 
 

@@ -136,13 +136,19 @@ def isolate_network() -> bool:
 
 @contextlib.contextmanager
 def running_replicas(
-    program: Path, python: Path, class_name: str, folder: str, *options: str, durable: bool
+    program: Path,
+    python: Path,
+    class_name: str,
+    folder: str,
+    *options: str,
+    durable: bool,
+    count: int = REPLICAS,
 ) -> Iterator[tuple[str, list[subprocess.Popen[str]]]]:
     """Run replicas in a folder. Yield their addresses and their processes."""
     replicas: list[subprocess.Popen[str]] = []
     addresses: list[str] = []
     try:
-        for number in range(REPLICAS):
+        for number in range(count):
             command = [str(program), "replica", "-a", "127.0.0.1", "-o", class_name]
             command += ["--python", str(python), *options]
             command += ["-b", addresses[0]] if addresses else []
