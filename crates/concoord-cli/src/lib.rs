@@ -27,6 +27,7 @@ mod force_solo;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod history_command;
+mod history_status;
 mod holders;
 mod jobs;
 mod key;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use concoord::{Attempts, Error, Status, status_of};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
@@ -15,6 +14,7 @@ use serde_json::{Value as Json, json};
 
 use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::history_status;
 use super::output::{grouped, say_result, table};
 use super::parse::{addresses, seconds};
 use super::quota;
@@ -43,11 +43,15 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     show_cluster(&boot, timeout, |view, classes, answers| {
         divergences = find_divergences(view, answers);
         let quotas = able_member(&boot, answers).and_then(|it| quota::ask(&it, timeout).ok()?);
+        let histories = history_status::ask(&boot, answers, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields.insert("quotas".into(), quotas.as_ref().map(quota::to_json).into());
+            fields.insert("history".into(), history_status::to_json(&histories));
         }
-        say_result(options.json, &json, &to_text(view, classes, quotas.as_ref(), answers));
+        let lines = [quotas.as_ref().map(quota::to_line), history_status::to_line(&histories)];
+        let lines: Vec<_> = lines.into_iter().flatten().collect();
+        say_result(options.json, &json, &to_text(view, classes, &lines, answers));
     })?;
     if divergences.is_empty() {
         return Ok(());
@@ -258,7 +262,7 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
 fn to_text(
     view: &View,
     classes: Option<&[String]>,
-    quotas: Option<&QuotaStatus>,
+    usage_lines: &[String],
     answers: &[Answered<'_>],
 ) -> String {
     let leader = leader(view, answers);
@@ -298,8 +302,8 @@ fn to_text(
     } else {
         format!("DIVERGED  {}", list(&divergences))
     };
-    if let Some(quotas) = quotas {
-        summary += &format!("\n{}", quota::to_line(quotas));
+    for line in usage_lines {
+        summary += &format!("\n{line}");
     }
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
@@ -487,7 +491,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
-        assert_eq!(to_text(&view, None, None, &answers), expected);
+        assert_eq!(to_text(&view, None, &[], &answers), expected);
         let json = to_json(&view, None, &answers);
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
@@ -517,7 +521,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let reported = answers("objects diverged", 0, 12);
         assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
         let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
-        assert!(to_text(&view, None, None, &reported).contains(line));
+        assert!(to_text(&view, None, &[], &reported).contains(line));
     }
 
     #[test]
@@ -534,7 +538,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             removed(7, 2, RemovalReason::Silent),
             removed(8, 25, RemovalReason::Left),
         ];
-        let text = to_text(&view, None, None, &[]);
+        let text = to_text(&view, None, &[], &[]);
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
         assert_eq!(rows.len(), 1, "{text}");
         assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
@@ -555,7 +559,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         view.members[1].0.witness = true;
         let witness = view.members[1].0.clone();
         let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
-        let text = to_text(&view, None, None, &answers);
+        let text = to_text(&view, None, &[], &answers);
         let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
         let json = to_json(&view, None, &answers);

@@ -242,6 +242,7 @@ impl Replica {
             | Request::Events(..)
             | Request::CancelEvents(_)
             | Request::Keys(_)
+            | Request::History
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }

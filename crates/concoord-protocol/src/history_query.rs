@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::address::Address;
 use crate::history::{Position, Record, split};
 use crate::value::{Arguments, Exception, FromValue, Value};
 
@@ -54,6 +55,28 @@ pub struct Page {
     pub complete_since_ms: u64,
     /// The address of the replica.
     pub replica: String,
+}
+
+/// The answer to [`Request::History`](crate::message::Request::History).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryStatus {
+    /// `None` if the replica keeps no history.
+    pub usage: Option<HistoryUsage>,
+    /// The members that may keep one. There are none in a cluster of version 1.
+    pub members: Vec<Address>,
+}
+
+/// How much history a replica has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryUsage {
+    /// Its limit in bytes.
+    pub limit: u64,
+    /// What it takes.
+    pub bytes: u64,
+    /// From this time on it has all records, in milliseconds since 1970.
+    pub complete_since_ms: u64,
+    /// How often records were lost because of the disk.
+    pub failures: u64,
 }
 
 impl Query {

@@ -281,9 +281,14 @@ def test_command_finds_the_replica_with_the_longest_history(cluster) -> None:
         with pytest.raises(NoHistoryError, match="--history 0"):
             next(concoord.history(counter))
         assert "--history 0" in run(cluster.bootstrap, "objects", "history", code=8).stderr
+        assert "\nhistory: off\n" in run(cluster.bootstrap, "status").stdout
         for _ in range(2):
             cluster.start(COUNTER)
             counter.increment()
+    status = run(cluster.bootstrap, "status").stdout
+    assert re.search(r"\nhistory: complete since .* of 16.0 MiB; off at 1 of 3 replicas\n", status)
+    kept = json.loads(run(cluster.bootstrap, "status", "--json").stdout)["history"]
+    assert [kept[it] and kept[it]["limit"] for it in cluster.addresses] == [None, *[16 << 20] * 2]
     done = run(cluster.addresses[0], "objects", "history", "Counter", "")
     assert done.stdout.count("increment(") == 2
     assert f"history of {cluster.addresses[1]} is complete since" in done.stderr

@@ -32,5 +32,5 @@ mod segments;
 mod tests;
 
 pub use self::handle::HISTORY_BYTES_MIN;
-pub(crate) use self::handle::{History, HistoryUsage};
+pub(crate) use self::handle::History;
 pub(crate) use self::readers::HistoryReaders;

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_protocol::call::{Guard, ObjectName};
+use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
 
@@ -345,6 +346,12 @@ impl Client {
     /// See [`Error`].
     pub fn status(&self) -> Result<Status, Error> {
         reply::status(self.query(Query::Status, self.options.timeout, &mut || false)?)
+    }
+
+    /// Returns how much history that replica has. It must run release 2.1. The command uses this.
+    #[doc(hidden)]
+    pub fn history_status(&self) -> Result<HistoryStatus, Error> {
+        reply::history(self.query(Query::History, self.options.timeout, &mut || false)?)
     }
 
     /// Ends the session and closes the connection. The cluster releases everything that the session

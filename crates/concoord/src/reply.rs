@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
 use concoord_protocol::message::Status;
@@ -98,6 +99,10 @@ pub(crate) fn status(reply: Reply) -> Result<Status, Error> {
 
 pub(crate) fn quotas(reply: Reply) -> Result<Option<QuotaStatus>, Error> {
     if let Reply::Quotas(status) = reply { Ok(status.map(|it| *it)) } else { Err(mixed_up()) }
+}
+
+pub(crate) fn history(reply: Reply) -> Result<HistoryStatus, Error> {
+    if let Reply::History(status) = reply { Ok(*status) } else { Err(mixed_up()) }
 }
 
 /// The session answers each query with a reply of its type, so callers never see this error.

@@ -178,6 +178,7 @@ impl ClientConnection {
                 | Request::Admin(_)
                 | Request::ClassNames
                 | Request::Quotas
+                | Request::History
                 | Request::Events(..)
                 | Request::CancelEvents(_)
                 | Request::Keys(_)

@@ -76,6 +76,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_protocol::call::{Origin, Outcome, SessionId, SessionPassword};
+use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::SESSION_TIMEOUT;
 use concoord_protocol::message::{EVENTS, Request, Status, write_frame};
@@ -112,6 +113,7 @@ pub(crate) enum Query {
     Interface,
     Status,
     Quotas,
+    History,
 }
 
 /// The successful result of a call or query.
@@ -127,6 +129,8 @@ pub enum Reply {
     Status(Box<Status>),
     /// The quotas of the cluster and its usage, if it has any.
     Quotas(Option<Box<QuotaStatus>>),
+    /// How much history the replica has.
+    History(Box<HistoryStatus>),
 }
 
 /// The health of a client's session.

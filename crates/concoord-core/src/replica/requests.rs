@@ -146,7 +146,11 @@ impl Requests {
             }
             Request::CancelEvents(number) => return self.cancel_poll(ReaderId(connection, number)),
             // The replica or the server has answered these.
-            Request::Status | Request::Quotas | Request::Admin(_) | Request::Keys(_) => Ok(()),
+            Request::Status
+            | Request::Quotas
+            | Request::History
+            | Request::Admin(_)
+            | Request::Keys(_) => Ok(()),
         };
         if within_limits.is_err() {
             actions.push(Action::Disconnect(connection));

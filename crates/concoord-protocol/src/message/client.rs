@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
+use crate::history_query::HistoryStatus;
 use crate::interface::Interface;
 use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
 use crate::quota::QuotaStatus;
@@ -62,6 +63,9 @@ pub enum Request {
     Events(u64, EventPoll),
     /// No reader waits for the poll with this number any more. It may still be answered.
     CancelEvents(u64),
+    /// Return how much history the replica has. [`Answer::History`] follows. A replica of release 2.0
+    /// closes the connection.
+    History,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -194,6 +198,8 @@ pub enum Answer {
     Quotas(Option<QuotaStatus>),
     /// The answer to the poll with this number: a [page](super::answered_poll), or an error.
     Events(u64, Outcome),
+    /// How much history the replica has.
+    History(HistoryStatus),
 }
 
 /// The status of a replica and its cluster.

@@ -107,6 +107,7 @@ impl Authorizer {
             | Request::Interface(_)
             | Request::CancelEvents(_)
             | Request::ClassNames
+            | Request::History
             | Request::Status
             | Request::Quotas => Ok(()),
             Request::Events(_, poll) => self.check_right(Right::Read, &poll.object, EVENTS),

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use concoord_protocol::history::{Batch, Position};
-use concoord_protocol::history_query::Page;
+use concoord_protocol::history_query::{HistoryUsage, Page};
 use tokio::sync::{oneshot, watch};
 
 use super::appender::{Appender, Figures, Records, ToAppender};
@@ -41,15 +41,6 @@ pub(crate) struct History {
     until: watch::Sender<Position>,
     figures: Arc<Figures>,
     appender: Sender<ToAppender>,
-}
-
-/// The state of the history, for metrics.
-pub(crate) struct HistoryUsage {
-    pub(crate) limit: u64,
-    pub(crate) bytes: u64,
-    pub(crate) complete_since_ms: u64,
-    /// How often records were lost because of the disk.
-    pub(crate) failures: u64,
 }
 
 impl History {

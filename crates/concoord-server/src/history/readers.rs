@@ -11,7 +11,7 @@ use std::rc::Rc;
 use concoord_auth::{Identity, Right};
 use concoord_protocol::call::{ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::{Interfaces, Prefer};
-use concoord_protocol::history_query::{Page, Query, no_history};
+use concoord_protocol::history_query::{HistoryStatus, Page, Query, no_history};
 use concoord_protocol::limits::NAME_BYTES_MAX;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
@@ -43,6 +43,18 @@ impl HistoryReaders {
         address: String,
     ) -> Self {
         Self { history, replica, address, turns: RefCell::default() }
+    }
+
+    pub(crate) fn status(&self) -> HistoryStatus {
+        if self.replica.predates_history() {
+            return HistoryStatus::default();
+        }
+        let members =
+            self.replica.status_without_digest().view.into_iter().flat_map(|it| it.members);
+        HistoryStatus {
+            usage: self.history.as_deref().map(History::usage),
+            members: members.filter(|(it, _)| !it.witness).map(|(it, _)| it.address).collect(),
+        }
     }
 
     /// Decodes the arguments of a call.

@@ -238,7 +238,11 @@ impl Clients {
         }
         if matches!(
             request,
-            Request::Interface(_) | Request::ClassNames | Request::Status | Request::Quotas
+            Request::Interface(_)
+                | Request::ClassNames
+                | Request::Status
+                | Request::Quotas
+                | Request::History
         ) && identity.client_name().is_some()
         {
             let queries = &self.usage_of(identity).queries;
@@ -252,6 +256,10 @@ impl Clients {
         match &request {
             Request::Keys(change) => {
                 self.change_keys(Rc::clone(client), change.clone());
+                return Ok(());
+            }
+            Request::History => {
+                connection.send(&Answer::History(self.history.status()));
                 return Ok(());
             }
             // Only operators get the digest: computing it delays all other clients.

@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use concoord_core::replica::{Action, Event, WorkerAction};
 use concoord_protocol::call::Call;
+use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{Quota, QuotaStatus};
@@ -23,7 +24,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::exposition::Exposition;
 use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
 use crate::date::is_recent;
-use crate::history::{History, HistoryUsage};
+use crate::history::History;
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Maximum number of methods with a histogram of their own. All further ones share one.

@@ -136,6 +136,9 @@ impl Session {
             Answer::Quotas(status) => {
                 self.answer_queries(Query::Quotas, &Ok(Reply::Quotas(status.map(Box::new))));
             }
+            Answer::History(status) => {
+                self.answer_queries(Query::History, &Ok(Reply::History(Box::new(status))));
+            }
             Answer::Events(number, outcome) => self.poll_answered(now, Ticket(number), outcome),
             Answer::Waiting(why) => self.replica_waits(now, why),
             Answer::Members(members) => self.route.set_members(members),

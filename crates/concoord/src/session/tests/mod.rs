@@ -67,6 +67,7 @@ fn calls(requests: &[Request]) -> Vec<(u64, u64)> {
         Request::Open
         | Request::ClassNames
         | Request::Quotas
+        | Request::History
         | Request::Events(..)
         | Request::CancelEvents(_)
         | Request::Keys(_)
