@@ -5,12 +5,12 @@ mod history_table;
 
 use std::time::Duration;
 
-use concoord::history::{Page, Position, Query, Record};
-use concoord_protocol::history_query::following;
+use concoord::history::{Page, Position, Query, Record, is_no_history};
+use concoord::{Client, Error, Refusal};
 use jiff::civil::{DateTime, Time};
 use jiff::{Span, Timestamp, ZonedDateTime};
 
-pub(crate) use self::history_source::Source;
+use self::history_source::Source;
 use self::history_table::{Printer, has_holders, is_acquisition};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
@@ -59,7 +59,15 @@ pub(crate) struct Options {
     follow: bool,
 }
 
-pub(crate) fn run(mut source: Source<'_>, options: &Options, json: bool) -> Result<(), Failure> {
+pub(crate) fn run(client: &Client, options: &Options, json: bool) -> Result<(), Failure> {
+    let mut printer = Printer::new(json, options.name.is_none());
+    print(&mut Source::new(client), options, &mut printer).map_err(|error| {
+        let is_off = matches!(&error, Error::Raised(exception) if is_no_history(exception));
+        if is_off { Failure { exit: Exit::Refused, ..error.into() } } else { error.into() }
+    })
+}
+
+fn print(source: &mut Source<'_>, options: &Options, printer: &mut Printer) -> Result<(), Error> {
     let query = Query {
         class: options.class.clone(),
         name: options.name.clone(),
@@ -68,75 +76,81 @@ pub(crate) fn run(mut source: Source<'_>, options: &Options, json: bool) -> Resu
         until_ms: options.until,
         ..Query::default()
     };
-    // This query has no records, so it only tells how much history a replica has.
-    let probe = Query { before: Some(Position::default()), ..query.clone() };
-    let first = source.choose(&probe, options.since.or(options.at).unwrap_or_default())?;
-    let mut printer = Printer::new(json, options.name.is_none());
-    let from_start = Query { after: Some(options.after.unwrap_or_default()), ..query.clone() };
-    let mut rest = Query { after: Some(first.latest), ..query.clone() };
+    let mut rest = Query { after: Some(options.after.unwrap_or_default()), ..query.clone() };
     if let Some(at) = options.at {
-        let count = options.limit.unwrap_or(AROUND);
-        let side = |query| read(&source, query, around(count, options.name.is_some()));
-        let before = side(Query { until_ms: Some(at), ..query })?;
-        let after = side(Query { since_ms: Some(at), ..from_start })?;
-        printer.print_around(&oldest_first(&before), at, &records(&after));
+        print_around(source, query, at, options.limit.unwrap_or(AROUND), printer)?;
     } else if options.limit.is_none() && (options.since.is_some() || options.after.is_some()) {
-        rest = from_start;
-        while print_page(&mut source, &mut rest, &mut printer)? {}
+        while print_page(source, &mut rest, printer)? {}
     } else {
         let mut left = options.limit.unwrap_or(DEFAULT_LIMIT);
-        let before = Some(following(first.latest));
-        let query = Query { before, limit: Some(left), ..query };
+        // With one more, the first page ends the search.
+        let query = Query { limit: Some(left.saturating_add(1)), ..query };
         let newest =
-            read(&source, query, |_| left.checked_sub(1).inspect(|it| left = *it).is_some())?;
+            source.take(query, |_| left.checked_sub(1).inspect(|it| left = *it).is_some())?;
+        rest.after = newest.first().map(|(page, _)| page.latest);
         printer.print(&oldest_first(&newest));
     }
-    printer.conclude(&source.read(&probe)?);
+    source.longest.iter().for_each(|page| printer.conclude(page));
     while options.follow && printer.is_open() {
-        match print_page(&mut source, &mut rest, &mut printer) {
+        match print_page(source, &mut rest, printer) {
             Ok(true) => continue,
             Ok(false) => {}
-            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Unknown) => {
-                note(format!("{}; trying again", failure.message));
-            }
-            Err(failure) => return Err(failure),
+            Err(error) if may_pass(&error) => note(format!("{error}; trying again")),
+            Err(error) => return Err(error),
         }
         std::thread::sleep(FOLLOW_PAUSE);
     }
     Ok(())
 }
 
+const fn may_pass(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Unreachable { .. }
+            | Error::TimedOut { .. }
+            | Error::SessionExpired
+            | Error::Refusal(Refusal::TooManyCalls)
+    )
+}
+
 /// Prints the next page of a query that has `after`. Returns whether another one is ready.
-fn print_page(
-    source: &mut Source<'_>,
-    query: &mut Query,
-    to: &mut Printer,
-) -> Result<bool, Failure> {
-    let page = source.read_without_gap(query)?;
+fn print_page(source: &mut Source<'_>, query: &mut Query, to: &mut Printer) -> Result<bool, Error> {
+    let page = source.page(query)?;
     if page.is_lost {
         let after = query.after.unwrap_or_default();
-        note(format!("Records after position {after} are missing: no replica has all of them."));
+        note(format!(
+            "Records after position {after} are missing at each replica that has answered."
+        ));
     }
     to.print(&page.records().collect::<Vec<_>>());
     Ok(query.advance(&page) && to.is_open())
 }
 
-/// Reads records until `takes` refuses one. Returns each page with the number of its taken records.
-fn read(
-    source: &Source<'_>,
-    mut query: Query,
-    mut takes: impl FnMut(&Record<'_>) -> bool,
-) -> Result<Vec<(Page, usize)>, Failure> {
-    let mut pages = Vec::new();
-    loop {
-        let page = source.read(&query)?;
-        let taken = page.records().take_while(&mut takes).count();
-        let continues = taken == page.records().count() && query.advance(&page);
-        pages.push((page, taken));
-        if !continues {
-            return Ok(pages);
-        }
+/// Prints the records around a time, and says if they may mislead.
+fn print_around(
+    source: &mut Source<'_>,
+    query: Query,
+    at: u64,
+    count: usize,
+    to: &mut Printer,
+) -> Result<(), Error> {
+    let side = || around(count, query.name.is_some());
+    let earlier = source.take(Query { until_ms: Some(at), ..query.clone() }, side())?;
+    let from_start =
+        Query { since_ms: Some(at), after: Some(Position::default()), ..query.clone() };
+    let later = source.take(from_start, side())?;
+    let (before, after) = (oldest_first(&earlier), records(&later));
+    to.print_around(&before, at, &after);
+    let first = before.first().or_else(|| after.first()).map(|it| it.position);
+    if source.longest.as_ref().zip(first).is_some_and(|(it, first)| first < it.complete_from) {
+        note(
+            "The history has a later gap. Records between these may be missing, also acquisitions.",
+        );
     }
+    if count < AROUND_MAX && before.len().max(after.len()) == AROUND_MAX {
+        note(format!("The search for an acquisition has ended after {AROUND_MAX} records."));
+    }
+    Ok(())
 }
 
 /// Takes so many records. For one object with holders, it continues up to an acquisition.

@@ -14,7 +14,7 @@ use super::cluster_classes::{dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
-use super::history_command::{self, Source};
+use super::history_command;
 use super::holders;
 use super::output::{IntegerOptions, say_result, table, text};
 use super::parse::seconds;
@@ -116,10 +116,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
-        Some(Action::History(history)) => {
-            let boot = options.cluster.bootstrap();
-            history_command::run(Source::new(&client, &boot, timeout), history, options.json)
-        }
+        Some(Action::History(history)) => history_command::run(&client, history, options.json),
         Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?),
     }
 }

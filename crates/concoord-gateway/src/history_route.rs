@@ -1,9 +1,10 @@
 //! `GET /v1/history`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use concoord::Error;
-use concoord::history::{Position, Query, is_no_history};
+use concoord::history::{OtherReplicas, Position, Query, is_no_history};
 use concoord_json::{record_to_json, time_to_json};
 use concoord_protocol::history_query::PAGE_RECORDS_MAX;
 use hyper::http::request::Parts;
@@ -29,7 +30,13 @@ pub(crate) async fn page(
     if let Some(class) = query.class.as_mut().filter(|it| !it.is_empty() && !it.contains('.')) {
         *class = token_client.classes_with(class).await?.find(class)?.class.clone();
     }
-    let page = match token_client.client.history(&query, timeout).await {
+    let mut read = token_client.client.history(&query, timeout).await;
+    if OtherReplicas::may_help(&query, &read) {
+        let mut others = Arc::clone(&token_client.other_replicas).lock_owned().await;
+        let improved = tokio::task::spawn_blocking(move || others.improve(&query, read)).await;
+        read = improved.map_err(|error| ProblemKind::Unavailable.with(error.to_string()))?;
+    }
+    let page = match read {
         Err(Error::Raised(exception)) if is_no_history(&exception) => {
             let text = exception.args.first().and_then(|it| it.to::<&str>());
             return Err(ProblemKind::NoHistory.with(text.unwrap_or_default()));

@@ -4,8 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use concoord::history::OtherReplicas;
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options, SessionState, Value};
 use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
@@ -17,7 +19,7 @@ use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, View};
 use hyper::http::request::Parts;
 use serde_json::Value as Json;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
 use crate::budget::Budget;
@@ -61,6 +63,8 @@ pub(crate) struct TokenClient {
     pub(crate) bootstrap: Bootstrap,
     /// Makes all calls that name no session.
     pub(crate) client: Client,
+    /// For the history. Only one request at a time has a thread for them.
+    pub(crate) other_replicas: Arc<Mutex<OtherReplicas>>,
     pub(crate) budget: Budget,
     cluster: ClusterId,
     used_at: Cell<Instant>,
@@ -129,6 +133,7 @@ impl Tokens {
         }
         let new = TokenClient {
             token,
+            other_replicas: Arc::new(Mutex::new(OtherReplicas::new(bootstrap.clone()))),
             bootstrap,
             client,
             budget: Budget::new(),

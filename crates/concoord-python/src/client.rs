@@ -538,7 +538,7 @@ fn is_green(py: Python<'_>) -> PyResult<bool> {
 ///
 /// Python runs signal handlers in the main thread only, so calls of other threads are not
 /// interrupted.
-fn interruptible<T: Send>(
+pub(crate) fn interruptible<T: Send>(
     py: Python<'_>,
     wait: impl FnOnce(&mut dyn FnMut() -> bool) -> Result<T, Error> + Send,
 ) -> PyResult<T> {

@@ -1,12 +1,64 @@
-//! Converts a page of the history. `_client/history_records.py` has the classes.
+//! Converts a page of the history, and finds a better one. `_client/history_records.py` has the classes.
 
+use std::sync::{Mutex, PoisonError};
+
+use concoord::{Error, history};
 use concoord_protocol::history::{Kept, Record, Status};
-use concoord_protocol::history_query::Page;
+use concoord_protocol::history_query::{Page, Query, no_history};
 use concoord_protocol::value::Value;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
+use crate::client::{Client, interruptible};
 use crate::value::Decoder;
+
+/// The arguments of a query, as [`Query::to_arguments`] has them.
+type Arguments = (Text, Text, Text, Option<u64>, Option<u64>, Text, Text, usize);
+type Text = Option<String>;
+
+/// Reads a page from another replica if the history of the leader is off or too short.
+#[pyclass(frozen, module = "concoord._concoord")]
+pub(crate) struct OtherReplicas(Mutex<history::OtherReplicas>);
+
+#[pymethods]
+impl OtherReplicas {
+    #[new]
+    #[pyo3(signature = (client, /))]
+    fn new(client: &Client) -> Self {
+        Self(Mutex::new(client.shared().other_replicas()))
+    }
+
+    /// Returns whether they may have more than this page. It is `None` if the leader has no history.
+    #[staticmethod]
+    #[pyo3(signature = (arguments, page, /))]
+    fn may_help(arguments: Arguments, page: Option<&[u8]>) -> bool {
+        history::OtherReplicas::may_help(&query(arguments), &read(page))
+    }
+
+    /// Returns the best page that there is.
+    #[pyo3(signature = (arguments, page, /))]
+    fn improve<'py>(
+        &self,
+        py: Python<'py>,
+        arguments: Arguments,
+        page: Option<&[u8]>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (query, read) = (query(arguments), read(page));
+        let best = interruptible(py, |_| {
+            Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).improve(&query, read).ok())
+        })?;
+        Decoder::Lenient.object(py, &best.map_or(Value::None, |page| page.to_value()))
+    }
+}
+
+fn query((class, name, token, since_ms, until_ms, before, after, limit): Arguments) -> Query {
+    let [before, after] = [before, after].map(|text| text?.parse().ok());
+    Query { class, name, token, since_ms, until_ms, before, after, limit: Some(limit) }
+}
+
+fn read(page: Option<&[u8]>) -> Result<Page, Error> {
+    page.and_then(Page::decode).ok_or_else(|| Error::Raised(no_history(String::new())))
+}
 
 /// Returns the records of a page, and `next`, `latest`, `is_lost`, `complete_since_ms`, `replica`.
 #[pyfunction]

@@ -40,7 +40,7 @@ mod _concoord {
     #[pymodule_export]
     use super::gather::Gather;
     #[pymodule_export]
-    use super::history_page::history_page;
+    use super::history_page::{OtherReplicas, history_page};
     #[pymodule_export]
     use super::loop_calls::LoopCalls;
     #[pymodule_export]

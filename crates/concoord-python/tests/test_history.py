@@ -201,13 +201,18 @@ def test_one_command_tells_who_held_a_lock_and_how_that_ended(address: str, sess
 def test_gateway_pages_follows_and_matches_its_schema(address: str, session) -> None:
     fill(address, "http", range(150))
     Tens(session=session, name="http").increment()
+    with gateway(address, "--admin=http") as api:
+        check_gateway(api)
+
+
+@contextlib.contextmanager
+def gateway(address: str, right: str) -> Iterator[Api]:
     command = [*CONCOORD, "gateway", "-b", address, "--listen", "127.0.0.1:0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as gateway:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            api = Api(gateway.stdout.readline().split()[-1], token("http", "--admin=http"))
-            check_gateway(api)
+            yield Api(process.stdout.readline().split()[-1], token("http", right))
         finally:
-            gateway.kill()
+            process.kill()
 
 
 def check_gateway(api: Api) -> None:
@@ -275,7 +280,7 @@ def test_following_survives_the_death_of_each_leader() -> None:
         assert [it["position"] for it in lines] == [it.position for it in records]
 
 
-def test_command_finds_the_replica_with_the_longest_history(cluster) -> None:
+def test_all_readers_find_the_replica_with_the_longest_history(cluster) -> None:
     cluster.start(COUNTER, 1, "--history", "0")
     with Counter(cluster.bootstrap) as counter:
         with pytest.raises(NoHistoryError, match="--history 0"):
@@ -292,6 +297,31 @@ def test_command_finds_the_replica_with_the_longest_history(cluster) -> None:
     done = run(cluster.addresses[0], "objects", "history", "Counter", "")
     assert done.stdout.count("increment(") == 2
     assert f"history of {cluster.addresses[1]} is complete since" in done.stderr
+    check_longest(cluster.addresses[0], cluster.addresses[1], 2)
+
+
+def test_short_history_of_the_leader_is_completed_by_another_replica(cluster) -> None:
+    cluster.start(COUNTER, 1, "--history", "256KiB")
+    cluster.start(COUNTER, 2)
+    with Counter(cluster.bootstrap) as counter:
+        counter.increment()
+        fill(cluster.bootstrap, "many", range(2000), "x" * 150)
+        counter.increment()
+    assert len(shown(cluster.bootstrap, "Map", "--since=1h")) == 2000
+    assert len(shown(cluster.bootstrap, "Map", "--limit=1900")) == 1900
+    check_longest(cluster.bootstrap, cluster.addresses[1], 2)
+
+
+def check_longest(address: str, longest: str, count: int) -> None:
+    async def read(session: concoord.Session) -> list[str]:
+        return [it.method async for it in session.history(Counter, follow=True, limit=count)]
+
+    with contextlib.closing(concoord.Session(address)) as session:
+        assert [it.method for it in session.history(Counter)] == ["increment"] * count
+        assert asyncio.run(read(session)) == ["increment"] * count
+    with gateway(address, "--admin=*") as api:
+        page = api.ask("GET", "history?class=Counter")
+    assert (len(page["records"]), page["replica"]) == (count, longest)
 
 
 @pytest.mark.parametrize("durable", [False, True])
@@ -317,6 +347,16 @@ def test_history_stays_within_its_limit_and_says_what_is_lost(durable: bool) -> 
         assert len(keys) > 500
         assert history.complete_since > oldest.time
         values.close()
+
+
+def test_command_warns_of_a_gap_among_the_records_around_a_time() -> None:
+    with Cluster(1, durable=True, options=["--history", "1MiB"]) as cluster:
+        fill(cluster.address, "many", range(1000), "x" * 150)
+        words = "objects", "history", "Map", "--at=0s", "--limit=1000"
+        assert "gap" not in run(cluster.address, *words).stderr
+        (replica,) = cluster.replicas
+        next(replica._data.glob("history-*/2")).write_bytes(b"")
+        assert "may be missing" in run(cluster.address, *words).stderr
 
 
 def test_history_gives_way_when_the_disk_fills(cluster, tmp_path: Path) -> None:

@@ -191,9 +191,13 @@ impl Client {
     /// # Errors
     /// [`Error::Bootstrap`].
     pub fn of_replica(address: &str, options: Options) -> Result<Self, Error> {
-        let client = Self::lazy(address, options)?;
-        client.shared().lock().session.set_bootstrap_only();
-        Ok(client)
+        Ok(Self::lazy(address, options)?.staying())
+    }
+
+    /// Makes a client that has not connected yet use only the addresses of its bootstrap.
+    pub(crate) fn staying(self) -> Self {
+        self.shared().lock().session.set_bootstrap_only();
+        self
     }
 
     fn new(process: fn() -> u32, bootstrap: &str, options: Options) -> Result<Self, Error> {
@@ -393,6 +397,10 @@ impl Client {
     pub fn ledger_handle(&self) -> LedgerHandle {
         let shared = self.shared();
         LedgerHandle::new(Arc::clone(&shared.ledger), shared.clock_start)
+    }
+
+    pub(crate) const fn bootstrap(&self) -> &Bootstrap {
+        &self.bootstrap
     }
 
     pub(crate) const fn options(&self) -> &Options {

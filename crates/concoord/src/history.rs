@@ -7,8 +7,9 @@
 //! let client = concoord::Client::connect("127.0.0.1:14000", concoord::Options::default())?;
 //! let (class, name) = (Some("Lock".into()), Some("deploy".into()));
 //! let mut query = Query { class, name, ..Query::default() };
+//! let mut others = client.other_replicas();
 //! loop {
-//!     let page = client.history(&query)?;
+//!     let page = others.improve(&query, client.history(&query))?;
 //!     for record in page.records() {
 //!         println!("{} {} {}", record.time_ms, record.act.method, record.act.outcome.word());
 //!     }
@@ -22,14 +23,17 @@
 //!
 //! To follow the history, set [`Query::after`] to [`Page::latest`], and pause where this loop ends.
 
+mod other_replicas;
+
 pub use concoord_protocol::call::{Origin, SessionId};
 pub use concoord_protocol::history::{
     Act, Caller, InvalidPosition, Kept, Kind, Position, Record, Status,
 };
-use concoord_protocol::history_query::no_history;
+use concoord_protocol::history_query::of_old_release;
 pub use concoord_protocol::history_query::{Page, Query, is_no_history};
 use concoord_protocol::operation::Operation;
 
+pub use self::other_replicas::OtherReplicas;
 use crate::finding::options_for;
 use crate::{Client, Error, ObjectName, Refusal, Value, ValueError};
 
@@ -44,6 +48,12 @@ impl Client {
     pub fn history(&self, query: &Query) -> Result<Page, Error> {
         let (options, timeout) = (options_for(&ObjectName::default()), self.options().timeout);
         page_of(self.call_as(&options, METHOD, &query.to_arguments(), timeout, &mut || false))
+    }
+
+    /// Returns what completes the pages of [`Client::history`] from other replicas.
+    #[must_use]
+    pub fn other_replicas(&self) -> OtherReplicas {
+        OtherReplicas::new(self.bootstrap().clone())
     }
 }
 
@@ -65,8 +75,7 @@ impl crate::tokio::Client {
 
 fn page_of(result: Result<Value, Error>) -> Result<Page, Error> {
     if let Err(Error::Refusal(Refusal::NoSuchMethod { .. })) = result {
-        let text = "the replica keeps no history: it runs release 2.0";
-        return Err(Error::Raised(no_history(text.into())));
+        return Err(Error::Raised(of_old_release()));
     }
     let page = result?.to().and_then(Page::decode);
     page.ok_or_else(|| {

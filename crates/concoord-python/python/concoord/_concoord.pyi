@@ -20,6 +20,7 @@ __all__ = [
     "LoopCalls",
     "NativeMethod",
     "Notes",
+    "OtherReplicas",
     "Records",
     "SentCalls",
     "Worker",
@@ -245,6 +246,17 @@ class LocalObject:
         """Return the whole state."""
     def restore(self, snapshot: bytes, /) -> None:
         """Restore a state that `snapshot` returned."""
+
+@final
+class OtherReplicas:
+    """Reads a page from another replica if the history of the leader is off or too short."""
+
+    def __new__(cls, client: Client, /) -> OtherReplicas: ...
+    @staticmethod
+    def may_help(arguments: tuple[Any, ...], page: bytes | None, /) -> bool:
+        """Return whether they may have more than this page, which is `None` without a history."""
+    def improve(self, arguments: tuple[Any, ...], page: bytes | None, /) -> bytes | None:
+        """Return the best page that there is."""
 
 @final
 class Records:

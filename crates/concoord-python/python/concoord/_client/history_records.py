@@ -13,8 +13,7 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._block import refuse_in_block
-from concoord._concoord import history_page
-from concoord._duration import Duration, to_seconds
+from concoord._concoord import OtherReplicas, history_page
 from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -112,7 +111,8 @@ class History:
             raise ValueError(message)
         self.complete_since = None
         self._client = client.without_object()
-        self._selection = (*selection, _milliseconds("since", since), _milliseconds("until", until))
+        self._others = OtherReplicas(client)
+        self._selection = (*selection, _milliseconds(since), _milliseconds(until))
         self._before: str | None = None
         self._after = START if after is None and follow else after
         self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
@@ -127,9 +127,12 @@ class History:
         """Return the next record."""
         while self._left and not self._page:
             time.sleep(self._pause)
-            with _reading():
-                page = self._client.call(READ, *self._arguments())
-            self._advance(page)
+            arguments = self._arguments()
+            with _reading() as reading:
+                reading.page = self._client.call(READ, *arguments)
+            if self._others.may_help(arguments, reading.page):
+                reading.page = self._others.improve(arguments, reading.page)
+            self._advance(reading)
         if not self._page:
             raise StopIteration
         return self._page.popleft()
@@ -147,11 +150,15 @@ class History:
         while self._left and not self._page:
             arguments = self._arguments()
             await asyncio.sleep(self._pause)
-            with _reading():
-                page = await call(self._client, READ, arguments, {})
+            with _reading() as reading:
+                reading.page = await call(self._client, READ, arguments, {})
+            if self._others.may_help(arguments, reading.page):
+                reading.page = await asyncio.to_thread(
+                    self._others.improve, arguments, reading.page
+                )
             # Another task may have read the same page meanwhile.
             if arguments == self._arguments():
-                self._advance(page)
+                self._advance(reading)
         if not self._page:
             raise StopAsyncIteration
         return self._page.popleft()
@@ -159,8 +166,10 @@ class History:
     def _arguments(self) -> tuple[Any, ...]:
         return *self._selection, self._before, self._after, self._left
 
-    def _advance(self, page: bytes) -> None:
-        records, following, latest, is_lost, complete_since_ms, replica = history_page(page)
+    def _advance(self, reading: _Reading) -> None:
+        if reading.page is None:
+            raise NoHistoryError(reading.reason)
+        records, following, latest, is_lost, complete_since_ms, replica = history_page(reading.page)
         self.complete_since = _time(complete_since_ms)
         for position, time_ms, caller, *rest in records:
             who = caller and HistoryCaller(*caller)
@@ -182,11 +191,22 @@ class History:
             raise HistoryLostError(message)
 
 
+@dataclass
+class _Reading:
+    """A page, or why the leader keeps no history."""
+
+    page: bytes | None = None
+    reason: str = ""
+
+
 @contextlib.contextmanager
-def _reading() -> Iterator[None]:
+def _reading() -> Iterator[_Reading]:
     refuse_in_block("reading the history")
+    reading = _Reading()
     try:
-        yield
+        yield reading
+    except NoHistoryError as error:
+        reading.reason = str(error)
     except NoSuchMethodError:
         message = "the replica keeps no history: it runs release 2.0"
         raise NoHistoryError(message) from None
