@@ -4,6 +4,7 @@
 //! holds something, and each call that waits. So the classes need no code to show them.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::ops::Bound;
 
 use concoord_protocol::call::{Call, ObjectName, Outcome, SessionId};
@@ -129,8 +130,7 @@ pub(super) fn describe(
         ("watchers", Value::from(id.map_or(0, |id| state.watches.count(id)))),
     ];
     fields.extend(objects.describe(id, class));
-    let parties = id.and_then(|id| parties(state, |object| object == id).remove(&id));
-    fields.extend(describe_parties(state, parties.unwrap_or_default()));
+    fields.extend(describe_parties(state, id.map(|id| parties(state, id)).unwrap_or_default()));
     Ok(as_dict(fields))
 }
 
@@ -144,15 +144,9 @@ pub(super) fn wants_waits(state: &State, call: &Call) -> bool {
 
 /// Adds the first timers of an object of this process to its description.
 pub(super) fn with_timers(state: &State, name: &ObjectName, described: Value) -> Value {
-    let mut timers: Vec<_> =
-        state.find(name).into_iter().flat_map(|id| state.waits.timers(id)).collect();
-    let count = timers.len();
-    if count > LISTED_MAX {
-        timers.select_nth_unstable(LISTED_MAX);
-        timers.truncate(LISTED_MAX);
-    }
-    timers.sort_unstable();
-    let timers = timers.into_iter().map(|(due, number)| {
+    let timers = state.find(name).map(|id| state.waits.schedule(id));
+    let count = timers.as_ref().map_or(0, ExactSizeIterator::len);
+    let timers = timers.into_iter().flatten().take(LISTED_MAX).map(|&(due, number)| {
         let due = (state.clock_start_ms() as f64 + due as f64) / 1000.0;
         as_dict([("due", Value::Float(due)), ("number", number.into())])
     });
@@ -199,12 +193,15 @@ pub(super) fn no_object(name: &ObjectName) -> Exception {
 /// The objects that are held or waited for, from the first one after the number in the
 /// argument.
 pub(super) fn held(state: &State, arguments: &Arguments) -> Value {
-    let after = match arguments.positional.first() {
-        Some(Value::Int(after)) => u64::try_from(*after).ok(),
-        _ => None,
+    let first = match arguments.positional.first() {
+        Some(Value::Int(after)) => u64::try_from(*after).map_or(0, |after| after + 1),
+        _ => 0,
     };
-    let all = parties(state, |object| after.is_none_or(|after| object.0 > after));
-    let described = all.into_iter().take(OBJECTS_LISTED_MAX).map(|(id, parties)| {
+    let next = |from| state.waits.next_in_use(ObjectId(from));
+    let all = successors(next(first), |id| next(id.0 + 1)).map(|id| (id, parties(state, id)));
+    // Some are only watched.
+    let all = all.filter(|(_, it)| !it.holders.is_empty() || !it.waiters.is_empty());
+    let described = all.take(OBJECTS_LISTED_MAX).map(|(id, parties)| {
         let name = state.directory.name(id).cloned().unwrap_or_default();
         let fields = [("class", Value::Str(name.class)), ("name", Value::Str(name.name))];
         let waiting = ("waiting", parties.waiters.len().into());
@@ -214,18 +211,12 @@ pub(super) fn held(state: &State, arguments: &Arguments) -> Value {
     Value::List(described.collect())
 }
 
-/// The holders and waiters of each `wanted` object.
-fn parties(state: &State, wanted: impl Fn(ObjectId) -> bool) -> BTreeMap<ObjectId, Parties> {
-    let mut all = BTreeMap::<ObjectId, Parties>::new();
-    for (object, session, since) in state.waits.holders().filter(|it| wanted(it.0)) {
-        all.entry(object).or_default().holders.push((since, session));
+fn parties(state: &State, object: ObjectId) -> Parties {
+    let waiters = state.waits.waiters(object).filter(|it| !state.watches.is_waiting(object, it.1));
+    Parties {
+        holders: state.waits.holders(object).collect(),
+        waiters: waiters.map(|(since, call)| (since, call.session)).collect(),
     }
-    for (object, call, since) in state.waits.waiters().filter(|it| wanted(it.0)) {
-        if !state.watches.is_waiting(object, call) {
-            all.entry(object).or_default().waiters.push((since, call.session));
-        }
-    }
-    all
 }
 
 /// Holders and waiters as lists of dicts, each in the order of arrival.

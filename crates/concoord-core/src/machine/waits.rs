@@ -3,7 +3,8 @@
 //!
 //! The worker stores the same for hosted objects, as part of their state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use concoord_protocol::call::{CallId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use crate::error::RestoreError;
 const LAST_CALL: CallId = CallId { session: SessionId(u64::MAX), sequence: u64::MAX };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Encoded")]
 pub(super) struct Waits {
     parked: Tracked<CallId, Parked>,
     /// The parked calls of each object.
@@ -25,6 +27,33 @@ pub(super) struct Waits {
     due: BTreeSet<(u64, Due)>,
     /// What each session holds of each object.
     held: Tracked<(SessionId, ObjectId), Held>,
+    /// The holders of each object.
+    #[serde(skip)]
+    holders: BTreeSet<(ObjectId, SessionId)>,
+    /// The timers of each object: when each is due, and its number.
+    #[serde(skip)]
+    schedules: BTreeMap<ObjectId, BTreeSet<(u64, u64)>>,
+}
+
+/// The fields of [`Waits`] that a snapshot of version 1 has.
+#[derive(Deserialize)]
+struct Encoded {
+    parked: Tracked<CallId, Parked>,
+    by_object: BTreeSet<(ObjectId, CallId)>,
+    timers: Tracked<(ObjectId, u64), u64>,
+    due: BTreeSet<(u64, Due)>,
+    held: Tracked<(SessionId, ObjectId), Held>,
+}
+
+impl From<Encoded> for Waits {
+    fn from(Encoded { parked, by_object, timers, due, held }: Encoded) -> Self {
+        let holders = held.keys().map(|(session, object)| (*object, *session)).collect();
+        let mut schedules = BTreeMap::<_, BTreeSet<_>>::new();
+        for ((object, timer), at) in timers.iter() {
+            schedules.entry(*object).or_default().insert((*at, *timer));
+        }
+        Self { parked, by_object, timers, due, held, holders, schedules }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,16 +113,22 @@ impl Waits {
         self.cancel_timer(object, timer);
         self.timers.insert((object, timer), at);
         self.due.insert((at, Due::Timer(object, timer)));
+        self.schedules.entry(object).or_default().insert((at, timer));
     }
 
     pub(super) fn cancel_timer(&mut self, object: ObjectId, timer: u64) {
-        if let Some(at) = self.timers.remove(&(object, timer)) {
-            self.due.remove(&(at, Due::Timer(object, timer)));
+        let Some(at) = self.timers.remove(&(object, timer)) else { return };
+        self.due.remove(&(at, Due::Timer(object, timer)));
+        let schedule = self.schedules.get_mut(&object).expect("each timer is listed");
+        schedule.remove(&(at, timer));
+        if schedule.is_empty() {
+            self.schedules.remove(&object);
         }
     }
 
     pub(super) fn hold(&mut self, session: SessionId, object: ObjectId, since: Since) {
         self.held.get_or_insert_with((session, object), || Held { count: 0, since }).count += 1;
+        self.holders.insert((object, session));
     }
 
     pub(super) fn free(&mut self, session: SessionId, object: ObjectId) {
@@ -101,6 +136,7 @@ impl Waits {
             held.count -= 1;
             if held.count == 0 {
                 self.held.remove(&(session, object));
+                self.holders.remove(&(object, session));
             }
         }
     }
@@ -119,9 +155,7 @@ impl Waits {
         let (at, due) = *self.due.first().filter(|(at, _)| *at <= clock_ms)?;
         self.due.remove(&(at, due));
         match due {
-            Due::Timer(object, timer) => {
-                self.timers.remove(&(object, timer));
-            }
+            Due::Timer(object, timer) => self.cancel_timer(object, timer),
             Due::Deadline(call) => {
                 if let Some(parked) = self.parked.get_mut(&call) {
                     parked.until = None;
@@ -141,20 +175,30 @@ impl Waits {
     /// Removes everything that a session holds, and returns the objects.
     pub(super) fn take_held(&mut self, session: SessionId) -> Vec<ObjectId> {
         let all = (session, ObjectId(0))..=(session, ObjectId(u64::MAX));
-        self.held.extract(all, |_| true).into_iter().map(|((_, object), _)| object).collect()
+        let held = self.held.extract(all, |_| true);
+        let objects: Vec<_> = held.into_iter().map(|((_, object), _)| object).collect();
+        for object in &objects {
+            self.holders.remove(&(*object, session));
+        }
+        objects
     }
 
-    /// Returns each held object with its holders, and since when each holds it.
-    pub(super) fn holders(&self) -> impl Iterator<Item = (ObjectId, SessionId, Since)> {
-        self.held.iter().map(|((session, object), held)| (*object, *session, held.since))
+    /// Returns the holders of an object, and since when each holds it.
+    pub(super) fn holders(&self, object: ObjectId) -> impl Iterator<Item = (Since, SessionId)> {
+        let holders = self.holders.range(of_object(object));
+        holders.filter_map(|&(object, it)| Some((self.held.get(&(it, object))?.since, it)))
     }
 
-    /// Returns each object with parked calls, with these calls, and since when each waits.
-    pub(super) fn waiters(&self) -> impl Iterator<Item = (ObjectId, CallId, Since)> {
-        self.by_object.iter().map(|(object, call)| {
-            let since = self.parked.get(call).map_or_else(Since::default, |parked| parked.since);
-            (*object, *call, since)
-        })
+    /// Returns the parked calls of an object, and since when each waits.
+    pub(super) fn waiters(&self, object: ObjectId) -> impl Iterator<Item = (Since, CallId)> {
+        self.at(object).into_iter().filter_map(|call| Some((self.parked.get(&call)?.since, call)))
+    }
+
+    /// Returns the first object from this one on that has holders or parked calls.
+    pub(super) fn next_in_use(&self, from: ObjectId) -> Option<ObjectId> {
+        let held = self.holders.range((from, SessionId(0))..).next().map(|it| it.0);
+        let awaited = self.by_object.range((from, CallId::default())..).next().map(|it| it.0);
+        held.into_iter().chain(awaited).min()
     }
 
     /// Returns the parked calls of that object, ordered by session.
@@ -168,11 +212,15 @@ impl Waits {
         self.timers.range((object, 0)..=(object, u64::MAX)).map(|((_, timer), at)| (*at, *timer))
     }
 
+    /// Returns the same in the order in which they are due.
+    pub(super) fn schedule(&self, object: ObjectId) -> impl ExactSizeIterator<Item = &(u64, u64)> {
+        self.schedules.get(&object).map(BTreeSet::iter).unwrap_or_default()
+    }
+
     /// Whether the object has no parked calls and no timers.
     pub(super) fn is_idle(&self, object: ObjectId) -> bool {
         let calls = (object, CallId::default())..=(object, LAST_CALL);
-        self.by_object.range(calls).next().is_none()
-            && self.timers.range((object, 0)..=(object, u64::MAX)).next().is_none()
+        self.by_object.range(calls).next().is_none() && !self.schedules.contains_key(&object)
     }
 
     /// Deletes an object that has no parked calls.
@@ -181,8 +229,15 @@ impl Waits {
         for ((object, timer), at) in timers {
             self.due.remove(&(at, Due::Timer(object, timer)));
         }
-        self.held.extract(.., |(_, at)| *at == object);
+        self.schedules.remove(&object);
+        for (_, session) in self.holders.extract_if(of_object(object), |_| true) {
+            self.held.remove(&(session, object));
+        }
     }
+}
+
+const fn of_object(object: ObjectId) -> RangeInclusive<(ObjectId, SessionId)> {
+    (object, SessionId(0))..=(object, SessionId(u64::MAX))
 }
 
 /// Checkpoints.
@@ -200,12 +255,57 @@ impl Waits {
             parked.iter().filter_map(|(call, it)| Some((it.until?, Due::Deadline(*call))));
         let of_timers =
             timers.iter().map(|((object, timer), at)| (*at, Due::Timer(*object, *timer)));
-        Ok(Self {
+        Ok(Self::from(Encoded {
             by_object: parked.iter().map(|(call, parked)| (parked.object, *call)).collect(),
             due: deadlines.chain(of_timers).collect(),
             held: from.map(Kind::Held)?,
             parked,
             timers,
-        })
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Decoding builds the indexes anew.
+    fn assert_indexed(waits: &Waits) {
+        let decoded: Waits = postcard::from_bytes(&postcard::to_stdvec(waits).unwrap()).unwrap();
+        assert_eq!((&decoded.holders, &decoded.schedules), (&waits.holders, &waits.schedules));
+    }
+
+    #[test]
+    fn timers_of_an_object_are_kept_in_the_order_in_which_they_are_due() {
+        let (mut waits, map) = (Waits::default(), ObjectId(7));
+        for (timer, at) in [(1, 50), (2, 40), (3, 30), (4, 20), (1, 35)] {
+            waits.set_timer(map, timer, at);
+            waits.set_timer(ObjectId(8), timer, at + 100);
+        }
+        waits.cancel_timer(map, 3);
+        assert_eq!(waits.take_due(20), Some(Due::Timer(map, 4)));
+        assert_eq!(Vec::from_iter(waits.schedule(map)), [&(35, 1), &(40, 2)]);
+        assert_indexed(&waits);
+        waits.remove(ObjectId(8));
+        while waits.take_due(40).is_some() {}
+        assert!(waits.schedules.is_empty() && waits.is_idle(map));
+    }
+
+    #[test]
+    fn holders_and_waiters_are_found_by_their_object() {
+        let (mut waits, since) = (Waits::default(), Since::default());
+        for (session, object) in [(1, 2), (1, 2), (2, 2), (2, 3), (3, 4), (3, 6), (4, 6)] {
+            waits.hold(SessionId(session), ObjectId(object), since);
+        }
+        waits.park(CallId { session: SessionId(1), sequence: 1 }, ObjectId(5), None, since);
+        waits.free(SessionId(1), ObjectId(2));
+        waits.free(SessionId(3), ObjectId(4));
+        waits.take_held(SessionId(2));
+        assert_eq!(Vec::from_iter(waits.holders(ObjectId(2))), [(since, SessionId(1))]);
+        let next = [0, 3, 6, 7].map(|from| waits.next_in_use(ObjectId(from)).map(|it| it.0));
+        assert_eq!(next, [Some(2), Some(5), Some(6), None]);
+        waits.remove(ObjectId(6));
+        assert_eq!(waits.held.len(), 1);
+        assert_indexed(&waits);
     }
 }
