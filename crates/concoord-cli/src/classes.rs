@@ -9,7 +9,7 @@ use concoord::{Client, Options as ClientOptions};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::code::Code;
-use concoord_protocol::fingerprint::RULE;
+use concoord_protocol::fingerprint::{RULE, UNRECORDED};
 use serde_json::{Map, Value as Json, json};
 
 use super::cluster_classes;
@@ -81,7 +81,8 @@ const fn kind_name(kind: ClassKind) -> &'static str {
 
 /// Returns Python, the files and the packages, each with its version or digest.
 fn versions(code: &Code) -> impl Iterator<Item = (&str, &str)> {
-    code.fingerprint.parts().filter(|(name, _)| !name.starts_with(CLASS_PART) && *name != RULE)
+    let is_other = |name: &str| name.starts_with(CLASS_PART) || name.starts_with(UNRECORDED);
+    code.fingerprint.parts().filter(move |(name, _)| !is_other(name) && *name != RULE)
 }
 
 fn to_json(list: &ClassList, code: Option<&Code>) -> Json {

@@ -22,6 +22,11 @@ use crate::package_rule::PackageRule;
 /// The name of the entry for the [`PackageRule`]. The exact rule has none, as in release 2.0.
 pub const RULE: &str = "rule for packages";
 
+/// Begins the name of an entry that lists the unrecorded methods of a class, or has [`ALL`]. The code
+/// has no other room for them, since release 2.0 decodes it. Such entries need not match.
+pub const UNRECORDED: &str = "unrecorded in ";
+const ALL: &str = "*";
+
 /// Maximum number of differences that a message names.
 const NAMED_MAX: usize = 3;
 
@@ -58,6 +63,20 @@ impl Fingerprint {
         self.0.iter().map(|(name, version)| (name.as_str(), version.as_str()))
     }
 
+    /// Returns the entry for the unrecorded methods of a class. `None` means all of them.
+    #[must_use]
+    pub fn unrecorded_entry(class: &str, methods: Option<&BTreeSet<String>>) -> (String, String) {
+        let names = methods.map(|it| Vec::from_iter(it.iter().map(String::as_str)).join(" "));
+        (format!("{UNRECORDED}{class}"), names.unwrap_or_else(|| ALL.into()))
+    }
+
+    /// Returns whether a method of a hosted class has `@concoord.unrecorded`.
+    #[must_use]
+    pub fn is_unrecorded(&self, class: &str, method: &str) -> bool {
+        let names = self.get(&format!("{UNRECORDED}{class}"));
+        names.is_some_and(|names| names == ALL || names.split(' ').any(|name| name == method))
+    }
+
     /// Returns which releases of its packages the code may run with.
     #[must_use]
     pub fn package_rule(&self) -> PackageRule {
@@ -90,7 +109,10 @@ impl Fingerprint {
         let matches = |name: &str| {
             self.get(name).zip(other.get(name)).is_some_and(|(own, other)| rule.accepts(own, other))
         };
-        names.map(String::as_str).filter(|name| !matches(name)).collect()
+        names
+            .map(String::as_str)
+            .filter(|name| !name.starts_with(UNRECORDED) && !matches(name))
+            .collect()
     }
 
     /// Describes the files and packages that differ from `other`; `None` if all match.

@@ -289,9 +289,17 @@ impl<'py> Service<'py> {
             .map(|sources| sources.iter().map(|(path, text)| (path, &text[..])).collect());
         let loaded = self.host.object.call_method1("load", (classes, sources, default_class))?;
         self.host.refresh()?;
-        notes::set_unrecorded(self.host.object.call_method0("unrecorded")?.extract()?);
-        let (interfaces, code, sources, warnings): (Vec<InterfaceTuple>, _, Files, _) =
-            loaded.extract()?;
+        let (interfaces, mut code, sources, warnings): (
+            Vec<InterfaceTuple>,
+            BTreeMap<_, _>,
+            Files,
+            _,
+        ) = loaded.extract()?;
+        let marks: notes::Unrecorded = self.host.object.call_method0("unrecorded")?.extract()?;
+        code.extend(
+            marks.iter().map(|(class, it)| Fingerprint::unrecorded_entry(class, it.as_ref())),
+        );
+        notes::set_unrecorded(marks);
         let fingerprint = Fingerprint::new(code)
             .ok_or_else(|| PyValueError::new_err("the list of imported files is too long"))?;
         let interfaces = interfaces.into_iter().map(interface::from_python);

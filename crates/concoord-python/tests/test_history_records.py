@@ -224,6 +224,19 @@ def test_no_value_of_an_unrecorded_method_is_kept(cluster, session, new) -> None
     assert SECRET not in repr(new.records)
 
 
+def test_watchers_get_no_arguments_of_an_unrecorded_method(session) -> None:
+    vault, safe = (concoord.proxy_for(it)(session=session, name="watched") for it in (Vault, Safe))
+    changes, of_safe = vault.watch(), safe.watch()
+    vault.store(secret=SECRET)
+    vault.overridden(SECRET)
+    vault.__concoordinit__(SECRET)
+    vault.echo(1)
+    safe.store(SECRET)
+    hidden = [(method, (), {}) for method in ("store", "overridden", "__concoordinit__")]
+    assert [next(changes) for _ in range(4)] == [*hidden, ("echo", (1,), {})]
+    assert next(of_safe) == hidden[0]
+
+
 def test_result_of_an_unrecorded_wait_is_not_kept(session, new) -> None:
     secrets = Vaults(session=session, name="u")
     with ThreadPoolExecutor() as threads:

@@ -289,7 +289,8 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
     }
     at.state.step += 1;
     if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
-        watch_calls::notify_call(at, object, &unmarked(at.state, &call));
+        let hidden = watch_calls::without_secrets(at.state, class.name(), &call);
+        watch_calls::notify_call(at, object, &unmarked(at.state, hidden.as_ref().unwrap_or(&call)));
     }
     if let Err(refusal) = version1::add_hosted_name(at.state, class.name(), &call.object.name) {
         return at.refuse(id, refusal);

@@ -44,7 +44,7 @@ impl Applying<'_> {
             None => !class.interface.is_read_only(&call.method),
         };
         if class.is_hosted() && act.kind != Kind::Removal {
-            // Only the worker knows whether the method is `unrecorded`.
+            // Only a worker decides whether values are `unrecorded`.
             act.arguments = Kept::Hidden;
         }
         if may_change && *outcome != Outcome::Refused(Refusal::Repeated) {

@@ -173,7 +173,7 @@ impl Recorder {
                     }
                 }
             }
-            // Only a worker knows whether a method is `unrecorded`, and none has run a skipped step.
+            // Only a worker decides whether values are `unrecorded`, and none has run a skipped step.
             write_own(to, entry, own, (outcome == Some(&SKIPPED), false), status);
         });
         notes.clear();

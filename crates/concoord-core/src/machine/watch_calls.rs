@@ -3,12 +3,14 @@
 
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, Caller, Outcome, Refusal};
+use concoord_protocol::code::Migration;
 use concoord_protocol::value::{
     Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
 
 use super::applying::{Applying, Effect, outcome_of};
 use super::directory::ObjectId;
+use super::state::State;
 use super::watches::Taken;
 use crate::object::Output;
 
@@ -92,6 +94,19 @@ pub(super) fn notify_call(at: &mut Applying<'_>, object: ObjectId, call: &Call) 
     {
         notify(at, object, &change);
     }
+}
+
+/// Returns a call of an unrecorded method without its arguments, and `None` for any other call.
+pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Option<Call> {
+    // The new code may run a call that waits for an upgrade.
+    let is_marked_soon = state.upgrade.as_ref().filter(|it| it.is_paused).is_some_and(|upgrade| {
+        let Migration { code, changes, .. } = &upgrade.migration;
+        let class = changes.renamed.get(class).map_or(class, String::as_str);
+        code.fingerprint.is_unrecorded(class, &call.method)
+    });
+    let is_marked = state.catalog.code.fingerprint.is_unrecorded(class, &call.method);
+    (state.has_history() && (is_marked || is_marked_soon))
+        .then(|| Call { method: call.method.clone(), ..Call::default() })
 }
 
 /// Returns `(method, args, kwargs)`.

@@ -19,7 +19,7 @@ def unrecorded(target: F) -> F:
     The history still shows which client called it, and when. The mark also covers what the method
     calls through `concoord.get`, and methods that override it. On a class, it marks all methods.
 
-    Clients that `watch` the object still get the arguments.
+    Clients that `watch` the object get the name of the method, without arguments.
     """
     UNRECORDED.put_on(target)
     return target
