@@ -40,6 +40,12 @@ class Door:
         for _ in range(count):
             concoord.get(Door, "other").take(objects)
 
+    @concoord.atomic
+    def churn(self, count):
+        for _ in range(count):
+            concoord.get(Door, "<churned>").take(None)
+            concoord.remove(concoord.get(Door, "<churned>"))
+
 
 class Mourner:
     def __init__(self):

@@ -68,6 +68,11 @@ def test_refusal_of_an_unrecorded_call_is_hidden_in_its_transaction(worker, monk
         assert notes[2:5] == bytes([1, False, is_hidden])
 
 
+def test_removals_count_towards_the_limit_of_inner_calls(worker: WorkerProcess) -> None:
+    notes = notes_of(worker, call("first", "churn", 5_100, of=DOOR))
+    assert (notes.count(b"<churned>"), notes.count(b"take")) == (10_000, 5_000)
+
+
 def peak_kib(worker: WorkerProcess) -> int:
     status = Path(f"/proc/{worker.process.pid}/status").read_text()
     return int(status.split("VmHWM:")[1].split()[0])

@@ -18,7 +18,7 @@ use pyo3::types::{PyDict, PyTuple};
 
 use crate::value::{sketch, sketch_arguments};
 
-/// Further inner calls of a step are only counted.
+/// Further inner calls and removals of a step are only counted.
 const INNER_CALLS_MAX: u64 = 10_000;
 
 /// This hook runs on every object of its class whenever any session ends.
@@ -261,11 +261,7 @@ impl Notes {
         kwargs: &Bound<'_, PyDict>,
         is_read: bool,
     ) {
-        let mut is_noted = false;
-        with_notes(|notes| {
-            notes.inner_calls += u64::from(!is_read);
-            is_noted = !is_read && notes.inner_calls <= INNER_CALLS_MAX;
-        });
+        let is_noted = !is_read && count_inner();
         if let Some(noted) = noted(Kind::InnerCall, &key, Some(method)) {
             let arguments = is_noted.then(|| sketch_arguments(args, kwargs));
             with_notes(|notes| notes.begin(Noted { arguments, ..noted }, is_noted));
@@ -310,7 +306,9 @@ impl Notes {
     #[staticmethod]
     #[pyo3(signature = (key, /))]
     fn add_removal(key: Key<'_>) {
-        add(noted(Kind::Removal, &key, None));
+        if count_inner() {
+            add(noted(Kind::Removal, &key, None));
+        }
     }
 
     /// Notes that an object releases what an ended session has held.
@@ -343,6 +341,14 @@ impl Notes {
     pub(super) fn undo(count: usize) {
         with_notes(|notes| notes.all.iter_mut().skip(count).for_each(|it| it.is_undone = true));
     }
+}
+
+/// Counts an inner call or a removal. Returns whether it gets a note.
+fn count_inner() -> bool {
+    STEP.with_borrow_mut(|notes| {
+        notes.inner_calls += u64::from(notes.is_wanted);
+        notes.is_wanted && notes.inner_calls <= INNER_CALLS_MAX
+    })
 }
 
 const fn call_id(session: u64, sequence: u64) -> CallId {
