@@ -27,7 +27,8 @@ pub(crate) struct Options {
     /// Set how much memory its data may take on each replica
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     memory_quota: Option<u64>,
-    /// Set how many bytes of events it keeps of hosted objects, and also of the others
+    /// Set how many bytes of events it keeps of hosted objects, and also of the others. It limits the
+    /// list of built-in objects with readers, too: those that don't fit lose their readers
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
     /// Print JSON
@@ -75,11 +76,11 @@ pub(crate) fn ask(boot: &str, timeout: Duration) -> Result<Option<QuotaStatus>, 
 
 pub(crate) fn to_json(status: &QuotaStatus) -> Json {
     let of = |quota| json!({ "used": status.usage.of(quota), "quota": status.limits.of(quota) });
-    let EventUsage { limit, hosted, built_in } = status.events;
+    let EventUsage { limit, hosted, built_in, publishers } = status.events;
     json!({
         "stored": of(Quota::Stored),
         "memory": of(Quota::Memory),
-        "events": { "hosted": hosted, "built_in": built_in, "limit": limit },
+        "events": { "hosted": hosted, "built_in": built_in, "publishers": publishers, "limit": limit },
         "records": status.records,
         "refusing": status.refusing.name(),
     })
@@ -106,10 +107,12 @@ fn to_table(status: &QuotaStatus) -> String {
         rows.push([&[quota.name().into()], &sizes[..], &[grouped(percent)]].concat());
     }
     let refusal = refusal(status.refusing).unwrap_or("no calls are refused");
-    let EventUsage { limit, hosted, built_in } = status.events;
-    let [limit, hosted, built_in] = [limit, hosted, built_in].map(Size);
-    let events =
-        format!("events: {hosted} of hosted objects, {built_in} of others; at most {limit} each");
+    let EventUsage { limit, hosted, built_in, publishers } = status.events;
+    let [limit, hosted, built_in, publishers] = [limit, hosted, built_in, publishers].map(Size);
+    let events = format!(
+        "events: {hosted} of hosted objects, {built_in} of others, {publishers} for publishers; \
+         at most {limit} each"
+    );
     format!("{}\n\n{events}\n{} records; {refusal}", table(&rows), grouped(status.records))
 }
 

@@ -48,12 +48,14 @@ pub struct EventPage {
 /// How many bytes of events a replica keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventUsage {
-    /// The limit for each of the two others.
+    /// The limit for each of the others.
     pub limit: u64,
     /// Those of hosted objects.
     pub hosted: u64,
     /// Those of built-in and embedded objects.
     pub built_in: u64,
+    /// What the list of the built-in and embedded objects that publish takes.
+    pub publishers: u64,
 }
 
 /// Returns the limit in the arguments of an operator, if they have one.

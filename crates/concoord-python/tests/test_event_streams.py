@@ -8,10 +8,13 @@ import http.server
 import itertools
 import json
 import random
+import re
 import shutil
 import subprocess
 import tempfile
 import threading
+import time
+import urllib.request
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -193,6 +196,29 @@ def test_slow_reader_gets_an_error_and_delays_nobody(cluster: Cluster, api: Api)
     assert (last, received == values[: len(received)]) == ("urn:concoord:events-lost", True)
     usage = json.loads(run("quota", "-b", cluster.address, "--json"))["events"]
     assert 1 << 20 < usage["hosted"] <= usage["limit"] == 2 << 20
+
+
+def test_operators_see_readers_and_publishers(cluster: Cluster, api: Api) -> None:
+    def publishers() -> int:
+        return json.loads(run("quota", "-b", cluster.address, "--json"))["events"]["publishers"]
+
+    def await_readers(count: int) -> None:
+        def of(address: str) -> int:
+            with urllib.request.urlopen(f"http://{address}/metrics") as reply:
+                return int(re.search(rb"\nconcoord_event_readers (\d+)", reply.read())[1])
+
+        deadline = time.monotonic() + 20
+        while sum(of(replica.address) for replica in cluster.replicas) != count:
+            assert time.monotonic() < deadline
+            time.sleep(0.02)
+
+    before = publishers()
+    await_readers(0)
+    with Stream(api, "Map?name=one"), Stream(api, "Map?name=two"):
+        await_readers(2)
+    await_readers(0)
+    assert publishers() - before == 2 * (800 + len("concoord.object.map.Map") + 3)
+    assert "KiB for publishers" in run("quota", "-b", cluster.address)
 
 
 class Page(http.server.BaseHTTPRequestHandler):

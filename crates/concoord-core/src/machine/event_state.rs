@@ -142,7 +142,12 @@ impl Events {
 
     pub(crate) const fn usage(&self) -> EventUsage {
         let (hosted, built_in) = (self.hosted.bytes(), self.built_in.bytes());
-        EventUsage { limit: self.rules.limit, hosted, built_in }
+        EventUsage {
+            limit: self.rules.limit,
+            hosted,
+            built_in,
+            publishers: self.publishers.bytes(),
+        }
     }
 }
 

@@ -168,6 +168,12 @@ impl Replica {
         ]
     }
 
+    /// Returns how many readers of events wait for an answer of this replica.
+    #[must_use]
+    pub fn reader_count(&self) -> usize {
+        self.requests.reader_count()
+    }
+
     /// Returns the present name of a class, then its former ones. The empty name is the default
     /// class.
     pub fn names_of<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {

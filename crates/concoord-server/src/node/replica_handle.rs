@@ -81,6 +81,10 @@ impl ReplicaHandle {
         self.replica.borrow().queue_lengths()
     }
 
+    pub(crate) fn reader_count(&self) -> usize {
+        self.replica.borrow().reader_count()
+    }
+
     pub(crate) fn quota_status(&self) -> Option<QuotaStatus> {
         self.replica.borrow().quota_status()
     }

@@ -163,6 +163,9 @@ impl Metrics {
         let help = "1 if this replica's last attempt to save the hosted objects has failed.";
         to.gauge("concoord_snapshot_failing", help, u8::from(self.replica.is_snapshot_failing()));
 
+        let help = "Readers of events that wait for an answer of this replica.";
+        to.gauge("concoord_event_readers", help, self.replica.reader_count());
+
         to.header("gauge", "concoord_queue_length", "Commands, entries or calls in a queue.");
         for (queue, length) in self.replica.queue_lengths() {
             to.sample("concoord_queue_length", &[("queue", queue)], length);

@@ -50,6 +50,10 @@ impl Publishers {
         self.since.is_empty()
     }
 
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes as u64
+    }
+
     /// Returns the position after which an object has published; `None` if it does not publish.
     pub(super) fn since(&self, object: &ObjectName) -> Option<u64> {
         self.since.get(object).copied()

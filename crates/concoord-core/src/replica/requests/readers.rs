@@ -143,6 +143,10 @@ impl Readers {
 }
 
 impl Requests {
+    pub(crate) fn reader_count(&self) -> usize {
+        self.readers.all.len()
+    }
+
     /// Takes a poll. The turn serves it.
     pub(super) fn poll(&mut self, id: ReaderId, poll: EventPoll, now: Duration, to: &mut Actions) {
         let ReaderId(connection, number) = id;
