@@ -51,7 +51,7 @@ use bytes::Bytes;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{Access, Call, CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Migration, UpgradeError};
-use concoord_protocol::history::Batch;
+use concoord_protocol::history::{Batch, Position};
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
@@ -242,7 +242,7 @@ impl Machine {
         // The hosted objects may have timers. The worker reports them with its next answer.
         self.steps.reset(captured.state.clock_ms);
         self.state = captured.state;
-        self.recorder.restart(snapshot.index);
+        self.recorder.restart(&self.state, snapshot.index);
         Ok(())
     }
 }
@@ -381,6 +381,11 @@ impl Machine {
     /// Whether the cluster version is too old for a history.
     pub(crate) fn predates_history(&self) -> bool {
         !self.state.has_history()
+    }
+
+    /// Returns the position of the history that follows all records of an entry.
+    pub(crate) fn history_after(&self, index: u64) -> Position {
+        Position::after_entry(self.state.history_offset() + index)
     }
 
     /// Returns the new records of the history. `applied` is the last applied entry.

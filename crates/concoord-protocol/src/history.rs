@@ -23,7 +23,7 @@ use crate::value::{Exception, Value, shortened};
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// The log entry.
+    /// The index of the log entry. After a restore or `force-solo`, a large number is added.
     pub index: u64,
     /// How many records of that entry come before it.
     pub number: u32,

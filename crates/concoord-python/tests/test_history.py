@@ -415,6 +415,23 @@ def test_queries_that_wait_for_a_slow_method_end_with_their_client(cluster, tmp_
         assert [it["method"] for it in shown(cluster.bootstrap)] == ["nap"]
 
 
+def test_position_from_before_a_restore_is_reported_as_lost(cluster, tmp_path: Path) -> None:
+    with Cluster(1) as old, Map(old.address, name="kept") as values:
+        run(old.address, "snapshot", "save", str(tmp_path / "backup"))
+        values.put("lost", "")
+        (lost,) = concoord.history(values)
+    cluster.restore(tmp_path / "backup", None, tmp_path)
+    with Map(cluster.bootstrap, name="kept") as values:
+        for key in range(20):
+            values.put(key, "")
+        history = concoord.history(values, after=lost.position)
+        with pytest.raises(HistoryLostError):
+            next(history)
+        first, *rest = history
+        assert [it.args[0] for it in (first, *rest)] == [*range(20)]
+        assert list(concoord.history(values, after=first.position)) == rest
+
+
 def test_renamed_class_keeps_its_history(cluster, tmp_path: Path) -> None:
     source = "class {}:\n    def add(self, n):\n        pass\n"
     (tmp_path / "shop.py").write_text(source.format("Old"))

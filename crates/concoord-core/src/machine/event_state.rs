@@ -75,6 +75,11 @@ impl Events {
         self.rules.start = self.rules.start.max(position);
     }
 
+    /// Returns the position to which they have last skipped.
+    pub(super) const fn start(&self) -> u64 {
+        self.rules.start
+    }
+
     /// Sets the limit. The hosted log follows it from the next step of the worker on.
     pub(super) fn set_limit(&mut self, bytes: u64) {
         self.rules.limit = bytes;

@@ -29,6 +29,8 @@ const SKIPPED: Outcome = Outcome::Refused(Refusal::ObjectCrashed);
 #[derive(Default)]
 pub(super) struct Recorder {
     is_wanted: bool,
+    /// The last [`State::history_offset`]. `order` knows entries by their index plus this.
+    offset: u64,
     order: RecordOrder,
     /// Batches that have ended at a gap.
     batches: Vec<Batch>,
@@ -55,28 +57,33 @@ impl Recorder {
     pub(super) fn begin(&mut self, state: &State, index: u64) {
         if self.is_wanted && !state.has_history() {
             self.order.continue_after(index);
-        } else if self.order.is_full() {
-            self.leave_gap(index - 1);
+        } else if self.order.is_full() || self.offset != state.history_offset() {
+            self.leave_gap(state, index - 1);
         }
     }
 
     /// Continues after a snapshot of the entry at `index`.
-    pub(super) fn restart(&mut self, index: u64) {
+    pub(super) fn restart(&mut self, state: &State, index: u64) {
         self.parked.clear();
-        self.leave_gap(index);
+        self.leave_gap(state, index);
     }
 
-    fn leave_gap(&mut self, until_entry: u64) {
+    fn leave_gap(&mut self, state: &State, until_entry: u64) {
         // The batch ends with its last record, or where the last batch has ended.
         self.batches.extend(self.order.take_batch(0).filter(|batch| !batch.records.is_empty()));
-        self.order.continue_after(until_entry);
+        self.offset = state.history_offset();
+        self.order.continue_after(self.offset + until_entry);
         self.notes.clear();
         self.skipped.clear();
     }
 
     /// Returns the batches since the last call. `applied` is the last applied entry.
     pub(super) fn take(&mut self, state: &State, applied: u64) -> impl Iterator<Item = Batch> {
-        let last = if self.is_on(state) { self.order.take_batch(applied) } else { None };
+        if self.offset != state.history_offset() {
+            self.leave_gap(state, applied);
+        }
+        let last =
+            if self.is_on(state) { self.order.take_batch(self.offset + applied) } else { None };
         self.batches.drain(..).chain(last)
     }
 
@@ -92,8 +99,12 @@ impl Recorder {
         let origin = call.map(|call| self.ended.find(state, call.session).0);
         let caller = call.zip(origin.as_ref()).map(|(call, it)| Caller::new(call, it.as_bytes()));
         if let Some(act) = with_outcome(Act { caller, ..act }, outcome) {
-            self.order.add(Entry { index, time_ms: state.time_ms }, depth, &act);
+            self.order.add(self.entry(state, index), depth, &act);
         }
+    }
+
+    const fn entry(&self, state: &State, index: u64) -> Entry {
+        Entry { index: self.offset + index, time_ms: state.time_ms }
     }
 
     /// Remembers the method of a parked call.
@@ -133,7 +144,7 @@ impl Recorder {
             }
             _ => None,
         };
-        self.order.add_step(Entry { index, time_ms: state.time_ms }, number, act.as_ref());
+        self.order.add_step(self.entry(state, index), number, act.as_ref());
     }
 
     /// Takes the progress of an unfinished step.

@@ -110,7 +110,7 @@ impl State {
 
     /// Continues with step numbers, and so with fencing tokens, that the cluster can't have reached
     /// before that time. This state may lack steps whose tokens clients have received. The same
-    /// applies to the positions of events.
+    /// applies to the positions of events and of the history.
     pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
         let unreached = time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS;
         self.step = self.step.max(unreached);
@@ -118,6 +118,11 @@ impl State {
         if self.has_events() {
             self.events.skip_to(unreached);
         }
+    }
+
+    /// Returns what the positions of the history add to the index of an entry.
+    pub(super) fn history_offset(&self) -> u64 {
+        self.events.start().min(SKIP_MS_MAX * STEPS_PER_MS)
     }
 
     /// Skips the steps that an operator may have given up, by forcing a replica to continue alone.

@@ -6,6 +6,7 @@ use concoord_protocol::call::{Access, Call};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::QuotaStatus;
@@ -55,6 +56,12 @@ impl Replica {
     #[must_use]
     pub fn predates_history(&self) -> bool {
         self.base.machine.predates_history()
+    }
+
+    /// Returns the position of the history that follows all records of an entry.
+    #[must_use]
+    pub fn history_after(&self, index: u64) -> Position {
+        self.base.machine.history_after(index)
     }
 
     /// Returns the hosted and embedded classes, with their former names.

@@ -115,11 +115,11 @@ impl History {
         }
     }
 
-    /// The replica continues alone after that entry. Before a restart it may have recorded later
-    /// entries that its log has lost. Others will get their positions.
-    pub(crate) fn rewind(&self, applied: u64) {
+    /// The replica continues alone from that position. Before a restart it may have recorded later
+    /// entries that its log has lost.
+    pub(crate) fn rewind(&self, end: Position) {
         self.flush();
-        self.send(ToAppender::Rewind(Position::after_entry(applied)));
+        self.send(ToAppender::Rewind(end));
     }
 
     /// The disk is full: deletes old records, so that the log can continue.
@@ -134,10 +134,10 @@ impl History {
         HistoryUsage { limit: self.limit, bytes, complete_since_ms, failures }
     }
 
-    /// Returns a page, once the history has all records of the entries up to `applied`. Returns
+    /// Returns a page, once the history has all records before `end`. Returns
     /// `None` if a thread has panicked.
-    pub(super) async fn read(&self, selection: Selection, applied: u64) -> Option<Page> {
-        self.until.subscribe().wait_for(|until| until.index > applied).await.ok()?;
+    pub(super) async fn read(&self, selection: Selection, end: Position) -> Option<Page> {
+        self.until.subscribe().wait_for(|until| *until >= end).await.ok()?;
         self.flush();
         // Records that were dropped must show as a gap now, not only when others follow.
         let until = *self.until.borrow();

@@ -73,14 +73,14 @@ impl HistoryReaders {
         if self.replica.predates_history() {
             return Ok(self.lacks_history("nothing is recorded until all replicas run release 2.1"));
         }
-        let applied = self.replica.applied();
+        let end = self.replica.history_end();
         let name = client.identity().client_name().map(str::to_owned);
         let turn = Rc::clone(self.turns.borrow_mut().entry(name).or_default());
         if Rc::strong_count(&turn) > 1 + CLIENT_QUERIES_MAX {
             return Err(Refusal::TooManyCalls);
         }
         let _turn = turn.lock().await;
-        let Some(page) = history.read(selection, applied).await else {
+        let Some(page) = history.read(selection, end).await else {
             return Ok(self.lacks_history("its thread has failed; see the log of the replica"));
         };
         let page = Page { replica: self.address.clone(), ..page };

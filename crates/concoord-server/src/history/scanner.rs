@@ -110,7 +110,7 @@ impl Scan {
         let (next, is_lost) = if let Some(after) = self.selection.query.after {
             let next = self.collect(self.blocks(), &mut records).break_value().unwrap_or(latest);
             let mut gaps = self.gaps(after).into_iter().filter(|gap| *gap <= next).peekable();
-            // A position beyond the end is one of another cluster. Earlier ones can't be recognized.
+            // A position beyond the end is one of another cluster.
             let is_lost = gaps.next_if(|gap| *gap <= following(after)).is_some() || after > latest;
             // The page ends at any other gap, and the next one reports it.
             let next = gaps.next().map_or(next, |gap| {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use concoord_core::replica::Replica;
 use concoord_protocol::call::{Access, Call};
 use concoord_protocol::classes::Interfaces;
+use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::QuotaStatus;
@@ -73,8 +74,10 @@ impl ReplicaHandle {
         self.replica.borrow().predates_history()
     }
 
-    pub(crate) fn applied(&self) -> u64 {
-        self.replica.borrow().applied()
+    /// Returns the position that follows the records of all applied entries.
+    pub(crate) fn history_end(&self) -> Position {
+        let replica = self.replica.borrow();
+        replica.history_after(replica.applied())
     }
 
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {

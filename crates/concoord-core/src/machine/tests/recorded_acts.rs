@@ -226,6 +226,22 @@ fn stuck_worker_leaves_a_gap_instead_of_filling_the_memory() {
 }
 
 #[test]
+fn positions_of_entries_that_force_solo_has_lost_lie_in_a_gap() {
+    let mut harness = recording();
+    harness.call(1, 1, &lock("a"), "acquire");
+    let before = harness.machine.take_history(harness.index).last().unwrap();
+    assert_eq!(before.until, harness.machine.history_after(harness.index));
+    let since_ms = 1_800_000_000_000;
+    let fork = ForkPoint { cause: Cause::Forced, term: 5, since_ms, id: 1 };
+    (harness.machine.state.view.fork, harness.term) = (fork, 5);
+    harness.call(1, 2, &lock("a"), "release");
+    let after = harness.machine.take_history(harness.index).last().unwrap();
+    assert_eq!(after.from.index, before.until.index + 1000 * since_ms);
+    assert_eq!(after.until, harness.machine.history_after(harness.index));
+    assert_eq!(Record::decode(split(&after.records).next().unwrap()).unwrap().position, after.from);
+}
+
+#[test]
 fn nothing_is_recorded_without_a_history() {
     let mut harness = Harness::of(hosting);
     harness.call(1, 1, &object("a.First", "x"), "work");

@@ -43,7 +43,8 @@ impl Driver {
                 // Such a record is written alone.
                 if let Some(last) = persist.records.last().filter(|it| it.kind == RecordKind::Alone)
                 {
-                    self.with_history(|history| history.rewind(last.index));
+                    let end = self.replica.borrow().history_after(last.index);
+                    self.with_history(|history| history.rewind(end));
                 }
                 disk.storage().persist(persist);
             }
