@@ -388,6 +388,11 @@ impl Machine {
         Position::after_entry(self.state.history_offset() + index)
     }
 
+    /// Returns the time from which on the records of the history wait for the worker, if any do.
+    pub(crate) fn history_held_since_ms(&self) -> Option<u64> {
+        self.recorder.held_since_ms()
+    }
+
     /// Returns the new records of the history. `applied` is the last applied entry.
     pub(crate) fn take_history(&mut self, applied: u64) -> impl Iterator<Item = Batch> {
         self.recorder.take(&self.state, applied)

@@ -1,5 +1,5 @@
 // Reads the history. A page has `records`, the newest first, the cursors `older` and `latest`, and
-// `completeSince`. A `filter` has parameters of `/v1/history`.
+// `completeSince` and `completeUntil`. A `filter` has parameters of `/v1/history`.
 
 import { loadApi } from "./classes.js";
 import { nullFor, read } from "./gateway.js";
@@ -15,6 +15,7 @@ export async function readPage(filter, limit, signal) {
     page.records.push(...part.records);
     page.older = part.next;
     page.latest ??= part.latest;
+    page.completeUntil ??= part.complete_until;
     page.completeSince = part.complete_since;
   }
   return page;
@@ -27,7 +28,7 @@ export async function followPage(last, filter, limit, signal) {
   const all = [...part.records.toReversed(), ...last.records];
   const records = all.slice(0, limit);
   const older = all.length > limit ? records.at(-1).position : last.older;
-  return { records, older, latest: part.latest, completeSince: part.complete_since };
+  return { records, older, latest: part.latest, completeSince: part.complete_since, completeUntil: part.complete_until };
 }
 
 /** Gives each new record its parent as `cause`, and loads the names of parameters. Returns the page. */

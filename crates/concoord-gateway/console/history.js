@@ -64,7 +64,7 @@ export class History extends Panel {
 
   #draw() {
     const isCurrent = !this.#shownPast;
-    const { records, older: before, completeSince } = this.#shown;
+    const { records, older: before, completeSince, completeUntil } = this.#shown;
     const button = (onclick, text, key = text) => element("button", { onclick, key }, text);
     const pause = () => {
       this.#isPaused = !this.#isPaused;
@@ -96,11 +96,12 @@ export class History extends Panel {
         ? ["No calls of objects for which this token has ", element("code", {}, "--admin"), "."]
         : "No calls.";
     const since = completeSince && ["Complete since ", moment(completeSince), ". "];
+    const until = completeUntil && ["Calls from ", moment(completeUntil), " on wait for a slow method. "];
     this.show(
       rows.length
         ? table("stacked.history", titles, rows)
         : empty(older ? "Nothing in this part of the history." : none),
-      element("div.foot", {}, element("span", {}, since, "Reads are not recorded."), older),
+      element("div.foot", {}, element("span", {}, since, until, "Reads are not recorded."), older),
     );
   }
 

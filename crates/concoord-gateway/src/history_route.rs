@@ -49,6 +49,7 @@ pub(crate) async fn page(
         "latest": page.latest.to_string(),
         "lost": page.is_lost,
         "complete_since": time_to_json(page.complete_since_ms),
+        "complete_until": page.complete_until_ms.map(time_to_json),
         "replica": page.replica,
     }))
 }

@@ -53,6 +53,8 @@ pub struct Page {
     pub complete_from: Position,
     /// The same as a time, in milliseconds since 1970.
     pub complete_since_ms: u64,
+    /// If a slow method holds records back: the time from which on they are not there yet.
+    pub complete_until_ms: Option<u64>,
     /// The address of the replica.
     pub replica: String,
 }

@@ -60,7 +60,7 @@ fn read(page: Option<&[u8]>) -> Result<Page, Error> {
     page.and_then(Page::decode).ok_or_else(|| Error::Raised(no_history(String::new())))
 }
 
-/// Returns the records of a page, and `next`, `latest`, `is_lost`, `complete_since_ms`, `replica`.
+/// Returns the records of a page, and `next`, `latest`, `is_lost`, the two times, and `replica`.
 #[pyfunction]
 #[pyo3(signature = (encoded, /))]
 pub(crate) fn history_page<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {
@@ -71,6 +71,7 @@ pub(crate) fn history_page<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bou
         page.latest.to_string().into(),
         page.is_lost.into(),
         page.complete_since_ms.into(),
+        page.complete_until_ms.into(),
         page.replica.into(),
     ];
     Decoder::Lenient.object(py, &Value::Tuple(parts))

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -36,9 +37,14 @@ Tens = concoord.proxy_for(TenCounter)
 
 
 @pytest.fixture(scope="module")
-def address() -> Iterator[str]:
+def shared() -> Iterator[Cluster]:
     with Cluster(1, TenCounter) as cluster:
-        yield cluster.address
+        yield cluster
+
+
+@pytest.fixture
+def address(shared: Cluster) -> str:
+    return shared.address
 
 
 @pytest.fixture
@@ -83,11 +89,9 @@ def fill(address: str, name: str, keys: range, value: str = "") -> None:
                     values.put(key, value)
 
 
-def metric(address: str, name: str) -> float:
+def metric(address: str, name: str, prefix: str = "concoord_history") -> float:
     with urllib.request.urlopen(f"http://{address}/metrics") as reply:
-        return float(
-            re.search(rf"^concoord_history_{name} (\S+)", reply.read().decode(), re.MULTILINE)[1]
-        )
+        return float(re.search(rf"^{prefix}_{name} (\S+)", reply.read().decode(), re.MULTILINE)[1])
 
 
 def test_records_have_time_caller_arguments_and_outcome(session) -> None:
@@ -413,6 +417,40 @@ def test_queries_that_wait_for_a_slow_method_end_with_their_client(cluster, tmp_
         finally:
             reader.kill()
         assert [it["method"] for it in shown(cluster.bootstrap)] == ["nap"]
+
+
+def test_stuck_worker_delays_only_the_first_query(shared, address: str, session) -> None:
+    def methods(**options) -> tuple[list[str], datetime | None]:
+        history = session.history(Lock, "stuck", **options)
+        return [it.method for it in history], history.complete_until
+
+    lock = Lock(session=session, name="stuck")
+    lock.acquire()
+    with ThreadPoolExecutor() as pool, stopped_worker(shared):
+        pool.submit(Tens(session=session, name="stuck").increment)
+        while not metric(address, 'queue_length{queue="worker"}', "concoord"):
+            time.sleep(0.01)
+        lock.release()
+        seen, until = methods()
+        assert (seen, until is None) == (["acquire"], False)
+        start = time.monotonic()
+        # Another replica may have given out this position.
+        ahead = f"{metric(address, 'applied_index', 'concoord'):.0f}.0"
+        assert methods(after=ahead) == ([], until)
+        assert time.monotonic() - start < 2
+        assert "wait for a slow method" in run(address, "objects", "history").stderr
+    assert methods() == (["release", "acquire"], None)
+
+
+@contextlib.contextmanager
+def stopped_worker(cluster: Cluster) -> Iterator[None]:
+    pid = cluster.replicas[0]._running().pid
+    (worker,) = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    os.kill(int(worker), signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(int(worker), signal.SIGCONT)
 
 
 def test_position_from_before_a_restore_is_reported_as_lost(cluster, tmp_path: Path) -> None:

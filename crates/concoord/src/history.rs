@@ -41,7 +41,8 @@ const METHOD: &str = Operation::ReadHistory.method();
 
 impl Client {
     /// Returns a page of the history of the replica that this client is connected to. It has all
-    /// calls that were answered before. The token needs the right `admin` on each object.
+    /// calls that were answered before, unless it has [`Page::complete_until_ms`]. The token needs the
+    /// right `admin` on each object.
     ///
     /// # Errors
     /// [`Error::Raised`] if the replica [keeps no history](is_no_history). See [`Error`] for others.

@@ -23,7 +23,10 @@ impl<'a> Source<'a> {
         let replaces =
             |it: &Page| it.replica == page.replica || it.complete_from > page.complete_from;
         if self.longest.as_ref().is_none_or(replaces) {
-            self.longest = Some(page.clone());
+            // Going back, only the first page tells whether the newest records are there.
+            let first = self.longest.as_ref().filter(|_| query.before.is_some()).unwrap_or(&page);
+            self.longest =
+                Some(Page { complete_until_ms: first.complete_until_ms, ..page.clone() });
         }
         Ok(page)
     }

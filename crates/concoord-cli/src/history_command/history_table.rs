@@ -83,6 +83,12 @@ impl Printer {
         let none = if self.has_printed { "" } else { "No records. " };
         let since = self.local(page.complete_since_ms).strftime("%F %T %Z");
         note(format!("{none}The history of {} is complete since {since}.", page.replica));
+        if let Some(until) = page.complete_until_ms {
+            let until = self.local(until).strftime("%F %T %Z");
+            note(format!(
+                "Records from {until} on are not there yet: they wait for a slow method."
+            ));
+        }
     }
 
     fn line(&self, row: &Row) -> String {

@@ -87,6 +87,10 @@ impl Recorder {
         self.batches.drain(..).chain(last)
     }
 
+    pub(super) fn held_since_ms(&self) -> Option<u64> {
+        self.order.held_since_ms()
+    }
+
     /// Adds an act of the machine itself, in the entry at an index and at a depth.
     pub(super) fn add(
         &mut self,

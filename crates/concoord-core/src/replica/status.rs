@@ -64,6 +64,12 @@ impl Replica {
         self.base.machine.history_after(index)
     }
 
+    /// Returns the time from which on the records of the history wait for the worker, if any do.
+    #[must_use]
+    pub fn history_held_since_ms(&self) -> Option<u64> {
+        self.base.machine.history_held_since_ms()
+    }
+
     /// Returns the hosted and embedded classes, with their former names.
     #[must_use]
     pub fn interfaces(&self) -> Interfaces {

@@ -375,10 +375,10 @@ def encode(value: Any, /) -> bytes:
 
 def history_page(
     encoded: bytes, /
-) -> tuple[list[tuple[Any, ...]], str | None, str, bool, int, str]:
-    """Return the records of a page, its next and latest positions, and three facts on its replica.
+) -> tuple[list[tuple[Any, ...]], str | None, str, bool, int, int | None, str]:
+    """Return the records of a page, its next and latest positions, and four facts on its replica.
 
-    These say whether it lacks records, since which millisecond it has all, and what its address is.
+    These say whether it lacks records, between which milliseconds it has all, and its address.
     """
 
 def plain_json(value: Any, /) -> str:

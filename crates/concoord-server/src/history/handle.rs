@@ -1,6 +1,6 @@
 //! The driver's side of the history.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use concoord_protocol::history::{Batch, Position};
 use concoord_protocol::history_query::{HistoryUsage, Page};
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 use super::appender::{Appender, Figures, Records, ToAppender};
 use super::scanner::{Scan, Selection};
@@ -32,6 +33,9 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// How long a checkpoint, or the end of the replica, waits for the history.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a query waits for the records that a slow method holds back.
+const HELD_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The driver's handle of the history. The threads end with it.
 pub(crate) struct History {
     limit: u64,
@@ -39,6 +43,8 @@ pub(crate) struct History {
     collected: RefCell<Records>,
     /// The first position that the core has not reported yet.
     until: watch::Sender<Position>,
+    /// Its value when a query has last waited in vain.
+    stuck_at: Cell<Option<Position>>,
     figures: Arc<Figures>,
     appender: Sender<ToAppender>,
 }
@@ -65,7 +71,14 @@ impl History {
             .spawn(move || Appender::open(folder, limit, shared).run(&requests, &scans))?;
         thread("history-reader").spawn(move || to_scan.into_iter().for_each(Scan::answer))?;
         let until = watch::Sender::new(Position::default());
-        Ok(Some(Self { limit, collected: RefCell::default(), until, figures, appender }))
+        Ok(Some(Self {
+            limit,
+            collected: RefCell::default(),
+            until,
+            stuck_at: Cell::new(None),
+            figures,
+            appender,
+        }))
     }
 
     /// Takes the next records of the core.
@@ -134,10 +147,18 @@ impl History {
         HistoryUsage { limit: self.limit, bytes, complete_since_ms, failures }
     }
 
-    /// Returns a page, once the history has all records before `end`. Returns
-    /// `None` if a thread has panicked.
-    pub(super) async fn read(&self, selection: Selection, end: Position) -> Option<Page> {
-        self.until.subscribe().wait_for(|until| *until >= end).await.ok()?;
+    /// Waits a while for all records before `end`. Returns whether the history has them.
+    pub(super) async fn reach(&self, end: Position) -> bool {
+        let mut until = self.until.subscribe();
+        let is_over = |until: &Position| *until >= end || self.stuck_at.get() == Some(*until);
+        if timeout(HELD_TIMEOUT, until.wait_for(is_over)).await.is_err() {
+            self.stuck_at.set(Some(*self.until.borrow()));
+        }
+        *self.until.borrow() >= end
+    }
+
+    /// Returns a page, or `None` if a thread has panicked.
+    pub(super) async fn read(&self, selection: Selection) -> Option<Page> {
         self.flush();
         // Records that were dropped must show as a gap now, not only when others follow.
         let until = *self.until.borrow();

@@ -2,7 +2,8 @@
 //!
 //! A query is a call of [`Operation::ReadHistory`]. The core treats it as a read, and returns nothing.
 //! By then this replica has applied all calls that were answered before. So the server holds that
-//! reply back, and sends a page in its place.
+//! reply back, and sends a page in its place. The records of those calls may still wait for a slow
+//! method. If that takes too long, the page says where they begin.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -79,11 +80,18 @@ impl HistoryReaders {
         if Rc::strong_count(&turn) > 1 + CLIENT_QUERIES_MAX {
             return Err(Refusal::TooManyCalls);
         }
+        let is_complete = history.reach(end).await;
+        let complete_until_ms = self.replica.history_held_since_ms().filter(|_| !is_complete);
+        let after = selection.query.after;
         let _turn = turn.lock().await;
-        let Some(page) = history.read(selection, end).await else {
+        let Some(mut page) = history.read(selection).await else {
             return Ok(self.lacks_history("its thread has failed; see the log of the replica"));
         };
-        let page = Page { replica: self.address.clone(), ..page };
+        // The position is from a replica whose worker is ahead of this one.
+        if let Some(after) = after.filter(|after| page.latest < *after && *after < end) {
+            (page.next, page.latest, page.is_lost) = (Some(after), after, false);
+        }
+        let page = Page { complete_until_ms, replica: self.address.clone(), ..page };
         Ok(Outcome::Returned(page.to_value().encode().expect("it is flat")))
     }
 

@@ -122,8 +122,16 @@ impl Scan {
             (self.collect(self.blocks().rev(), &mut records).break_value(), false)
         };
         let (complete_from, complete_since_ms) = complete_part(&self.segments);
-        let (encoded_records, replica) = (records.into(), String::new());
-        Page { encoded_records, next, latest, is_lost, complete_from, complete_since_ms, replica }
+        let encoded_records = records.into();
+        Page {
+            encoded_records,
+            next,
+            latest,
+            is_lost,
+            complete_from,
+            complete_since_ms,
+            ..Page::default()
+        }
     }
 
     fn blocks(&self) -> impl DoubleEndedIterator<Item = (&Segment, &Block)> {

@@ -80,6 +80,10 @@ impl ReplicaHandle {
         replica.history_after(replica.applied())
     }
 
+    pub(crate) fn history_held_since_ms(&self) -> Option<u64> {
+        self.replica.borrow().history_held_since_ms()
+    }
+
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
         self.replica.borrow().queue_lengths()
     }

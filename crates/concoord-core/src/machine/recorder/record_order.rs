@@ -70,6 +70,11 @@ impl RecordOrder {
         Some(number)
     }
 
+    /// Returns the time of that step's entry.
+    pub(super) fn held_since_ms(&self) -> Option<u64> {
+        self.held.front().map(|held| held.entry.time_ms)
+    }
+
     /// Lets `write` write the records of that step, given its encoded act. Those that it has held
     /// back follow.
     pub(super) fn end_step(&mut self, write: impl FnOnce(&mut Numbered, Entry, &[u8])) {

@@ -85,6 +85,10 @@ class History:
     complete_since: datetime | None
     """From this time on, the replica has all records. It is `None` until a page was read."""
 
+    complete_until: datetime | None
+    """Records from this time on are not there yet, since a slow method holds them back. It is
+    `None` if none are missing."""
+
     def __init__(
         self,
         client: Client,
@@ -109,7 +113,7 @@ class History:
         if follow and until is not None:
             message = "follow excludes until"
             raise ValueError(message)
-        self.complete_since = None
+        self.complete_since = self.complete_until = None
         self._client = client.without_object()
         self._others = OtherReplicas(client)
         self._selection = (*selection, _milliseconds(since), _milliseconds(until))
@@ -169,8 +173,12 @@ class History:
     def _advance(self, reading: _Reading) -> None:
         if reading.page is None:
             raise NoHistoryError(reading.reason)
-        records, following, latest, is_lost, complete_since_ms, replica = history_page(reading.page)
-        self.complete_since = _time(complete_since_ms)
+        records, following, latest, is_lost, since_ms, until_ms, replica = history_page(
+            reading.page
+        )
+        self.complete_since = _time(since_ms)
+        if self._before is None:
+            self.complete_until = None if until_ms is None else _time(until_ms)
         for position, time_ms, caller, *rest in records:
             who = caller and HistoryCaller(*caller)
             self._page.append(HistoryRecord(position, _time(time_ms), who, *rest))

@@ -50,7 +50,7 @@ async fn read_as(history: &History, mut query: Query, rights: Option<Rights>) ->
     loop {
         let renamed = [("old.Name".into(), "new.Name".into())].into();
         let selection = Selection { query: query.clone(), renamed, rights: rights.clone() };
-        let page = history.read(selection, Position::after_entry(0)).await.unwrap();
+        let page = history.read(selection).await.unwrap();
         assert!(page.records().all(|it| it.act.class == "new.Name"));
         entries.extend(page.records().map(|it| it.position.index));
         is_lost |= page.is_lost;
@@ -254,7 +254,7 @@ async fn page_ends_at_a_gap_and_the_next_one_reports_it() {
     let mut query = after(0);
     for (entries, is_lost) in [(5..10, false), (20..30, true), (40..50, true)] {
         let selection = Selection { query: query.clone(), ..Selection::default() };
-        let page = history.read(selection, Position::after_entry(0)).await.unwrap();
+        let page = history.read(selection).await.unwrap();
         let found: Vec<_> = page.records().map(|it| it.position.index).collect();
         assert_eq!(query.advance(&page), entries.end < 50);
         assert_eq!((found, page.is_lost), (all(entries), is_lost));
