@@ -83,7 +83,7 @@ fn print(source: &mut Source<'_>, options: &Options, printer: &mut Printer) -> R
         while print_page(source, &mut rest, printer)? {}
     } else {
         let mut left = options.limit.unwrap_or(DEFAULT_LIMIT);
-        // With one more, the first page ends the search.
+        // Ask for one more than is printed, so that no second page is needed.
         let query = Query { limit: Some(left.saturating_add(1)), ..query };
         let newest =
             source.take(query, |_| left.checked_sub(1).inspect(|it| left = *it).is_some())?;
@@ -144,7 +144,7 @@ fn print_around(
     let first = before.first().or_else(|| after.first()).map(|it| it.position);
     if source.longest.as_ref().zip(first).is_some_and(|(it, first)| first < it.complete_from) {
         note(
-            "The history has a later gap. Records between these may be missing, also acquisitions.",
+            "The history has a gap after the first record shown, so an acquisition may be missing.",
         );
     }
     if count < AROUND_MAX && before.len().max(after.len()) == AROUND_MAX {

@@ -32,7 +32,7 @@ pub(crate) fn ask(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Hi
 /// Describes the longest history. Returns `None` if no member has answered.
 pub(crate) fn to_line(histories: &Histories) -> Option<String> {
     let kept = || histories.values().flatten();
-    let Some(longest) = kept().min_by_key(|it| it.complete_since_ms) else {
+    let Some(longest) = kept().min_by_key(|it| it.complete_from) else {
         return (!histories.is_empty()).then(|| "history: off".into());
     };
     let (since, bytes, limit) = (utc(longest.complete_since_ms), longest.bytes, longest.limit);

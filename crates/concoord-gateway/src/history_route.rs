@@ -11,6 +11,8 @@ use hyper::http::request::Parts;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use serde_json::{Value as Json, json};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
 use crate::problem::{Problem, ProblemKind};
 use crate::request::parameters;
@@ -30,11 +32,15 @@ pub(crate) async fn page(
     if let Some(class) = query.class.as_mut().filter(|it| !it.is_empty() && !it.contains('.')) {
         *class = token_client.classes_with(class).await?.find(class)?.class.clone();
     }
+    let deadline = Instant::now() + timeout;
     let mut read = token_client.client.history(&query, timeout).await;
     if OtherReplicas::may_help(&query, &read) {
-        let mut others = Arc::clone(&token_client.other_replicas).lock_owned().await;
-        let improved = tokio::task::spawn_blocking(move || others.improve(&query, read)).await;
-        read = improved.map_err(|error| ProblemKind::Unavailable.with(error.to_string()))?;
+        let page = read.as_ref().ok().cloned();
+        let better = async {
+            let mut others = Arc::clone(&token_client.other_replicas).lock_owned().await;
+            spawn_blocking(move || others.better_page(&query, page.as_ref())).await.ok()?
+        };
+        read = timeout_at(deadline, better).await.ok().flatten().map_or(read, Ok);
     }
     let page = match read {
         Err(Error::Raised(exception)) if is_no_history(&exception) => {

@@ -47,8 +47,10 @@ pub struct Page {
     pub next: Option<Position>,
     /// The end of the history. All later records come after this position.
     pub latest: Position,
-    /// Whether the replica lacks a part of the history between [`Query::after`] and `next`.
+    /// Whether records are missing between [`Query::after`] and the first record of this page.
     pub is_lost: bool,
+    /// Before this position, the replica has nothing for the query.
+    pub kept_from: Position,
     /// From this position on, the replica has all records.
     pub complete_from: Position,
     /// The same as a time, in milliseconds since 1970.
@@ -62,7 +64,7 @@ pub struct Page {
 /// The answer to [`Request::History`](crate::message::Request::History).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryStatus {
-    /// `None` if the replica keeps no history.
+    /// `None` if the replica keeps no history, or is not ready.
     pub usage: Option<HistoryUsage>,
     /// The members that may keep one. There are none in a cluster of version 1.
     pub members: Vec<Address>,
@@ -75,7 +77,9 @@ pub struct HistoryUsage {
     pub limit: u64,
     /// What it takes.
     pub bytes: u64,
-    /// From this time on it has all records, in milliseconds since 1970.
+    /// From this position on it has all records.
+    pub complete_from: Position,
+    /// The same as a time, in milliseconds since 1970.
     pub complete_since_ms: u64,
     /// How often records were lost because of the disk.
     pub failures: u64,

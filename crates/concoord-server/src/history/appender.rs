@@ -1,9 +1,9 @@
 //! The thread that appends records to the history.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use concoord_core::format::history_block::OpenBlock;
 use concoord_protocol::history::{Position, Record, split};
@@ -39,7 +39,8 @@ pub(super) struct Figures {
     /// Bytes of records that wait for the thread.
     pub(super) queued: AtomicUsize,
     pub(super) bytes: AtomicU64,
-    pub(super) complete_since_ms: AtomicU64,
+    /// Where and when the complete part begins.
+    pub(super) complete: Mutex<(Position, u64)>,
     pub(super) failures: AtomicU64,
 }
 
@@ -175,8 +176,8 @@ impl Appender {
     }
 
     fn publish(&self) {
-        let (_, since_ms) = complete_part(&self.view());
-        self.figures.complete_since_ms.store(since_ms, Ordering::Relaxed);
+        let complete = complete_part(&self.view());
+        *self.figures.complete.lock().unwrap_or_else(PoisonError::into_inner) = complete;
         self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
     }
 }

@@ -3,9 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use concoord_protocol::history::{Batch, Position};
@@ -141,10 +141,11 @@ impl History {
     }
 
     pub(crate) fn usage(&self) -> HistoryUsage {
-        let Figures { bytes, complete_since_ms, failures, .. } = &*self.figures;
-        let [bytes, complete_since_ms, failures] =
-            [bytes, complete_since_ms, failures].map(|it| it.load(Ordering::Relaxed));
-        HistoryUsage { limit: self.limit, bytes, complete_since_ms, failures }
+        let Figures { bytes, complete, failures, .. } = &*self.figures;
+        let [bytes, failures] = [bytes, failures].map(|it| it.load(Ordering::Relaxed));
+        let (complete_from, complete_since_ms) =
+            *complete.lock().unwrap_or_else(PoisonError::into_inner);
+        HistoryUsage { limit: self.limit, bytes, complete_from, complete_since_ms, failures }
     }
 
     /// Waits a while for all records before `end`. Returns whether the history has them.

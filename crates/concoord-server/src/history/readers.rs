@@ -50,10 +50,10 @@ impl HistoryReaders {
         if self.replica.predates_history() {
             return HistoryStatus::default();
         }
-        let members =
-            self.replica.status_without_digest().view.into_iter().flat_map(|it| it.members);
+        let status = self.replica.status_without_digest();
+        let members = status.view.into_iter().flat_map(|it| it.members);
         HistoryStatus {
-            usage: self.history.as_deref().map(History::usage),
+            usage: self.history.as_deref().filter(|_| status.ready).map(History::usage),
             members: members.filter(|(it, _)| !it.witness).map(|(it, _)| it.address).collect(),
         }
     }

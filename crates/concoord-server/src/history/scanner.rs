@@ -128,10 +128,19 @@ impl Scan {
             next,
             latest,
             is_lost,
+            kept_from: self.kept_from().unwrap_or(complete_from),
             complete_from,
             complete_since_ms,
             ..Page::default()
         }
+    }
+
+    fn kept_from(&self) -> Option<Position> {
+        let (start, start_ms) = (self.selection.positions().start, self.selection.times().start);
+        let mut kept = self.blocks().filter(|(_, it)| it.is_intact()).map(|(_, it)| &it.index);
+        let first =
+            kept.find(|it| it.records_bytes > 0 && it.until > start && it.last_ms >= start_ms);
+        first.map(|it| it.from.max(start))
     }
 
     fn blocks(&self) -> impl DoubleEndedIterator<Item = (&Segment, &Block)> {

@@ -23,8 +23,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct OtherReplicas {
     bootstrap: Bootstrap,
-    /// The replicas with a history, and since when it is complete. The longest comes first.
-    answers: Vec<(u64, Address)>,
+    /// The replicas with a history, and from where on it is complete. The longest comes first.
+    answers: Vec<(Position, Address)>,
     asked_at: Option<Instant>,
     /// Only these have a session.
     clients: HashMap<Address, Client>,
@@ -50,7 +50,10 @@ impl OtherReplicas {
             Some(after) => after == Position::default(),
             None => page.next.is_none_or(|next| next < page.complete_from),
         };
-        page.is_lost || reaches_start && page.complete_since_ms > query.since_ms.unwrap_or_default()
+        // Entry 1 is the first one of a cluster.
+        let may_lack_start = page.complete_from > Position::after_entry(0)
+            && page.complete_since_ms > query.since_ms.unwrap_or_default();
+        page.is_lost || reaches_start && may_lack_start
     }
 
     /// Returns the result of [`Client::history`], or a better page of another replica. It blocks for
@@ -62,35 +65,34 @@ impl OtherReplicas {
         if !Self::may_help(query, &read) {
             return read;
         }
+        self.better_page(query, read.as_ref().ok()).map_or(read, Ok)
+    }
+
+    /// Returns the page of a replica that has all that this one has for the query, and more.
+    pub fn better_page(&mut self, query: &Query, page: Option<&Page>) -> Option<Page> {
         if self.asked_at.is_none_or(|at| at.elapsed() > ANSWER_LIFETIME) {
             self.answers = self.ask();
             self.asked_at = Some(Instant::now());
         }
-        let rank = |page: &Page| (page.is_lost, page.complete_from);
-        let mut best = read;
-        for (since_ms, address) in &self.answers {
-            let has_no_more = |best: &Page| {
-                best.replica == address.to_string()
-                    || !best.is_lost && best.complete_since_ms <= *since_ms
-            };
-            if best.as_ref().is_ok_and(has_no_more) || !Self::may_help(query, &best) {
-                continue;
-            }
+        let is_better = |complete_from| page.is_none_or(|page| surpasses(complete_from, page));
+        while let Some((_, address)) = self.answers.first().filter(|(from, _)| is_better(*from)) {
             let connect = || client_of(&self.bootstrap, address, PAGE_TIMEOUT);
             match self.clients.entry(address.clone()).or_insert_with(connect).history(query) {
-                Ok(page) if best.as_ref().is_ok_and(|best| rank(best) <= rank(&page)) => {}
-                Ok(page) => best = Ok(page),
+                Ok(other) if is_better(other.complete_from) => return Some(other),
+                Ok(_) => {}
                 Err(_) => {
                     self.clients.remove(address);
-                    self.asked_at = None;
+                    // The next page must not wait for it again.
+                    self.asked_at = Some(Instant::now());
                 }
             }
+            self.answers.remove(0);
         }
-        best
+        None
     }
 
     /// Asks all replicas at the same time. This needs no session, so it writes nothing to the log.
-    fn ask(&self) -> Vec<(u64, Address)> {
+    fn ask(&self) -> Vec<(Position, Address)> {
         let options = Options { timeout: PAGE_TIMEOUT, ..Options::default() };
         let status = Client::of(self.bootstrap.clone(), options).history_status();
         let members = status.unwrap_or_default().members;
@@ -99,18 +101,49 @@ impl OtherReplicas {
         }
         let ask = |address: Address| {
             let status = client_of(&self.bootstrap, &address, ASK_TIMEOUT).history_status().ok()?;
-            Some((status.usage?.complete_since_ms, address))
+            Some((status.usage?.complete_from, address))
         };
         let mut answers: Vec<_> = thread::scope(|scope| {
             let spawn = |it| thread::Builder::new().spawn_scoped(scope, move || ask(it)).ok();
             let threads: Vec<_> = members.into_iter().filter_map(spawn).collect();
             threads.into_iter().filter_map(|thread| thread.join().ok()?).collect()
         });
-        answers.sort_by_key(|(since_ms, _)| *since_ms);
+        answers.sort_by_key(|(from, _)| *from);
         answers
     }
 }
 
+/// Whether a history that is complete from that position on has more than the replica of this page,
+/// and lacks nothing that this one has before its own gaps.
+fn surpasses(complete_from: Position, page: &Page) -> bool {
+    complete_from < page.complete_from && complete_from <= page.kept_from
+}
+
 fn client_of(bootstrap: &Bootstrap, address: &Address, timeout: Duration) -> Client {
     Client::of(bootstrap.with_address(address), Options { timeout, ..Options::default() }).staying()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(kept_from: u64, complete_from: u64) -> Page {
+        let [kept_from, complete_from] = [kept_from, complete_from].map(Position::after_entry);
+        Page { kept_from, complete_from, complete_since_ms: 1, ..Page::default() }
+    }
+
+    #[test]
+    fn page_is_replaced_only_by_a_history_that_has_all_of_it() {
+        let is_replaced = |from, page| surpasses(Position::after_entry(from), &page);
+        assert!(!is_replaced(150, page(1, 200)), "only the leader has what precedes its gap");
+        assert!(!is_replaced(500, page(110, 910)));
+        assert!(!is_replaced(200, page(200, 200)), "they are equal");
+        assert!(is_replaced(1, page(1, 200)) && is_replaced(150, page(200, 200)));
+    }
+
+    #[test]
+    fn nobody_is_asked_if_the_history_begins_with_the_cluster() {
+        let may_help = |from| OtherReplicas::may_help(&Query::default(), &Ok(page(from, from)));
+        assert_eq!([0, 1].map(may_help), [false, true]);
+    }
 }

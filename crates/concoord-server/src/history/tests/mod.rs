@@ -314,6 +314,22 @@ async fn replica_that_continues_alone_replaces_the_records_of_lost_entries() {
     }
 }
 
+#[tokio::test]
+async fn page_says_where_the_records_for_its_query_begin() {
+    let history = start(None);
+    append(&history, 10..100);
+    append(&history, 200..300);
+    for (query, expected) in [
+        (Query::default(), 10),
+        (after(150), 200),
+        (Query { before: Some(position(50)), ..Query::default() }, 10),
+    ] {
+        let page = history.read(Selection { query, ..Selection::default() }).await.unwrap();
+        assert_eq!((page.kept_from, page.complete_from), (position(expected), position(200)));
+    }
+    assert_eq!(history.usage().complete_from, position(200));
+}
+
 #[test]
 fn filter_rarely_claims_another_object() {
     use concoord_core::format::history_block::{FilterKey, OpenBlock};
