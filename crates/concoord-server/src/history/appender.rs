@@ -27,8 +27,8 @@ pub(super) enum ToAppender {
     Read(Selection, oneshot::Sender<Page>),
     /// Persist all records, and then send a message.
     Sync(Sender<()>),
-    /// Remove the records from this position on.
-    Rewind(Position),
+    /// Remove the records from this position on, and then send a message.
+    Rewind(Position, Sender<()>),
     MakeRoom,
     Stop,
 }
@@ -78,7 +78,10 @@ impl Appender {
                     self.sync();
                     done.send(()).unwrap_or_default();
                 }
-                ToAppender::Rewind(end) => self.rewind(end),
+                ToAppender::Rewind(end, done) => {
+                    self.rewind(end);
+                    done.send(()).unwrap_or_default();
+                }
                 ToAppender::MakeRoom => self.give_way(),
                 ToAppender::Stop => return,
             }

@@ -129,10 +129,14 @@ impl History {
     }
 
     /// The replica continues alone from that position. Before a restart it may have recorded later
-    /// entries that its log has lost.
+    /// entries that its log has lost. This blocks for a moment, since no later start would remove them.
     pub(crate) fn rewind(&self, end: Position) {
         self.flush();
-        self.send(ToAppender::Rewind(end));
+        let (done, rewound) = channel();
+        self.send(ToAppender::Rewind(end, done));
+        if rewound.recv_timeout(SYNC_TIMEOUT).is_err() {
+            tracing::debug!("the history was not rewound in time");
+        }
     }
 
     /// The disk is full: deletes old records, so that the log can continue.

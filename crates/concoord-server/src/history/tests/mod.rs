@@ -302,7 +302,13 @@ async fn replica_that_continues_alone_replaces_the_records_of_lost_entries() {
         let history = start(Some(folder.path()));
         append(&history, 900..1001);
         if must_rewind {
+            let bytes = || -> u64 {
+                let files = fs::read_dir(folder.path().join("history")).unwrap();
+                files.map(|it| it.unwrap().metadata().unwrap().len()).sum()
+            };
+            let before = bytes();
             history.rewind(Position::after_entry(1000));
+            assert!(bytes() < before / 2, "a crash at this moment must not keep the records");
         }
         // These entries have no records now.
         history.append(&Batch { from: position(1001), until: position(2000), ..Batch::default() });
