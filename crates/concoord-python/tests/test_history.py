@@ -10,7 +10,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -388,35 +387,6 @@ def test_history_gives_way_when_the_disk_fills(cluster, tmp_path: Path) -> None:
         assert metric(address, "complete_since_timestamp_seconds") > since
         (disk / "filler").unlink()
         assert kept(range(2000, 3000))[-1000:] == [*range(2000, 3000)]
-
-
-@pytest.mark.long
-def test_queries_that_wait_for_a_slow_method_end_with_their_client(cluster, tmp_path: Path) -> None:
-    source = "class Slow:\n    def nap(self):\n        sum(range(200_000_000))\n"
-    (tmp_path / "slow.py").write_text(source)
-    cluster.start("slow.Slow", folder=tmp_path)
-    flood = """if True:
-        import asyncio, os, sys, concoord
-        async def main():
-            session = concoord.Session(sys.argv[1])
-            print(flush=True)
-            while True:
-                tasks = [asyncio.ensure_future(anext(session.history(), None)) for _ in range(300)]
-                try:
-                    await asyncio.gather(*tasks)
-                except concoord.exception.RefusedError:
-                    os._exit(0)
-        asyncio.run(main())
-    """
-    command = [sys.executable, "-c", flood, cluster.bootstrap]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as reader, ThreadPoolExecutor() as pool:
-        try:
-            reader.stdout.readline()
-            pool.submit(run, cluster.bootstrap, "call", "nap")
-            assert reader.wait(30) == 0
-        finally:
-            reader.kill()
-        assert [it["method"] for it in shown(cluster.bootstrap)] == ["nap"]
 
 
 def test_stuck_worker_delays_only_the_first_query(shared, address: str, session) -> None:

@@ -25,7 +25,6 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota};
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
-use tokio::sync::watch;
 
 use crate::access::{AuditLog, Authorizer, Filtered, ReplicaKeys, Source};
 use crate::history::HistoryReaders;
@@ -78,7 +77,6 @@ struct ConnectedClient {
     calls: OpenCalls,
     /// The queries of the history that the core has not confirmed yet, by their sequence numbers.
     queries: RefCell<BTreeMap<u64, Query>>,
-    has_left: watch::Sender<bool>,
 }
 
 /// The resources that the clients with one name use.
@@ -140,7 +138,6 @@ impl Clients {
             source,
             calls: OpenCalls::default(),
             queries: RefCell::default(),
-            has_left: watch::Sender::new(false),
         });
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
@@ -162,7 +159,6 @@ impl Clients {
         if let Err(error) = ended {
             tracing::debug!("client {} has disconnected: {error}", id.0);
         }
-        client.has_left.send_replace(true);
         usage.connections.update(|count| count - 1);
         self.connections.borrow_mut().remove(&id);
         self.inbox.post(Event::Disconnected(id));
@@ -225,7 +221,7 @@ impl Clients {
         client: &Rc<ConnectedClient>,
         request: Request,
     ) -> Result<(), FrameError> {
-        let ConnectedClient { connection, authorizer, source, calls, queries, .. } = &**client;
+        let ConnectedClient { connection, authorizer, source, calls, queries } = &**client;
         let identity = authorizer.identity();
         if let Err(denial) = authorizer.check(&request) {
             let reason = denial.to_string();
@@ -344,12 +340,7 @@ impl Clients {
         let (history, audit) = (Rc::clone(&self.history), Rc::clone(&self.audit));
         self.spawn(async move {
             let ConnectedClient { connection, authorizer, source, .. } = &*client;
-            let mut has_left = client.has_left.subscribe();
-            // A query waits for a slow method, and meanwhile counts against the limit of its name.
-            let read = tokio::select! {
-                read = history.read(query, authorizer) => read,
-                _ = has_left.wait_for(|it| *it) => return,
-            };
+            let read = history.read(query, authorizer).await;
             if let Err(Refusal::Denied(reason)) = &read {
                 audit.refusal("request_refused", Some(authorizer.identity()), *source, reason);
             }
