@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
+use concoord_os::intended_path;
 use nix::unistd::{AccessFlags, access};
 
 use crate::key_file::{KeyFileError, read_token};
@@ -31,10 +32,10 @@ impl Credentials {
     /// Selects the `given` file, or else that in [`KEY_FILE_VARIABLE`], or else the default file.
     #[must_use]
     pub fn find(given: Option<&Path>) -> Self {
-        let variable = env::var_os(KEY_FILE_VARIABLE).filter(|path| !path.is_empty());
-        match given.or_else(|| variable.as_ref().map(Path::new)) {
+        let variable = env::var_os(KEY_FILE_VARIABLE).map(|path| intended_path(path.as_ref()));
+        match given.map(intended_path).or(variable.filter(|path| !path.as_os_str().is_empty())) {
             // The file is read again later, when the process may have another current folder.
-            Some(path) => Self::Named(absolute(path).unwrap_or_else(|_| path.into())),
+            Some(path) => Self::Named(absolute(&path).unwrap_or(path)),
             None => Self::Default,
         }
     }

@@ -21,6 +21,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use aws_lc_rs::{hkdf, rand};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use concoord_os::unpadded;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -89,7 +90,7 @@ impl FromStr for ClusterKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let text = text.trim().strip_prefix(PREFIX).ok_or(KeyError::OtherText)?;
+        let text = unpadded(text).strip_prefix(PREFIX).ok_or(KeyError::OtherText)?;
         let (id, encoded) = text.split_once('-').ok_or(KeyError::Damaged)?;
         let decoded = BASE64.decode(encoded).map(Zeroizing::new).map_err(|_| KeyError::Damaged)?;
         let secret = decoded.as_slice().try_into().map_err(|_| KeyError::Damaged)?;
@@ -114,7 +115,7 @@ impl fmt::Debug for ClusterKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// The text is something else.
-    #[error("not a cluster key: these start with {PREFIX}")]
+    #[error("not a cluster key: the line must start with {PREFIX}, without quotes or other text")]
     OtherText,
     /// The text was copied with a mistake.
     #[error(

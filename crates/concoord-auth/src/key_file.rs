@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use concoord_os::{Destination, folder_of as folder};
+use concoord_os::{Destination, decode_text, folder_of as folder, unpadded};
 use nix::unistd::geteuid;
 use tempfile::{NamedTempFile, PersistError};
 use thiserror::Error;
@@ -93,7 +93,8 @@ impl KeyStore {
             match write(path, &text, &User::current(), NamedTempFile::persist_noclobber) {
                 // Another process was faster.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                written => written.map_err(|error| Problem::from(error).of(path))?,
+                Err(error) => return Err(Problem::NotCreated(error).of(path)),
+                Ok(()) => {}
             }
         }
         Self::load(path)
@@ -155,6 +156,16 @@ impl KeyStore {
     }
 }
 
+/// Reads the primary key from a stream, which has a key or a whole key file. Messages call the
+/// stream by its `name`.
+///
+/// # Errors
+/// If the stream can't be read, or has no valid keys.
+pub fn read_key(from: impl Read, name: &str) -> Result<ClusterKey, KeyFileError> {
+    let keys = read_text(from).map_err(Problem::Io).and_then(|text| parse(&text));
+    keys.map(|keys| keys.primary().clone()).map_err(|problem| problem.of(Path::new(name)))
+}
+
 /// Reads what a client needs to connect. The file contains a token, or the keys of the cluster. With
 /// the keys, the client connects as an operator.
 ///
@@ -163,11 +174,13 @@ impl KeyStore {
 pub(crate) fn read_token(path: &Path) -> Result<Token, KeyFileError> {
     let user = User::current();
     let token = read(path, &user).and_then(|(text, _)| {
-        let token = text.lines().find(|line| line.trim().starts_with(token::PREFIX));
-        Ok(match token {
-            Some(token) => token.parse()?,
-            None => Token::sign(parse(&text)?.primary(), &Identity::Operator(user.name))?,
-        })
+        if let Some(token) = text.lines().find(|line| is_token(line)) {
+            return Ok(token.parse()?);
+        }
+        match parse(&text) {
+            Err(Problem::Line(number, KeyError::OtherText)) => Err(Problem::Neither(number)),
+            keys => Ok(Token::sign(keys?.primary(), &Identity::Operator(user.name))?),
+        }
     });
     token.map_err(|problem| problem.of(path))
 }
@@ -177,7 +190,9 @@ pub(crate) fn read_token(path: &Path) -> Result<Token, KeyFileError> {
 /// # Errors
 /// If the file can't be written, or contains keys.
 pub fn write_token(path: &Path, token: &Token) -> Result<(), KeyFileError> {
-    if path.is_file() && fs::read_to_string(path).is_ok_and(|text| text.contains(key::PREFIX)) {
+    if path.is_file()
+        && File::open(path).and_then(read_text).is_ok_and(|it| it.contains(key::PREFIX))
+    {
         return Err(Problem::HasKeys.of(path));
     }
     let text = Zeroizing::new(format!("{}\n", *token.to_text()));
@@ -218,12 +233,15 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
     if found.mode() & others != 0 {
         return Err(Problem::Exposed);
     }
-    let mut text = Zeroizing::new(String::new());
-    let limit = FILE_BYTES_MAX as u64 + 1;
-    if file.take(limit).read_to_string(&mut text)? > FILE_BYTES_MAX {
-        return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
+    Ok((read_text(file)?, Version::of(&found)))
+}
+
+fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    if from.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
     }
-    Ok((text, Version::of(&found)))
+    Ok(Zeroizing::new(decode_text(&bytes)))
 }
 
 /// Refuses a path that another user may have prepared: any user can create files, folders and links
@@ -241,11 +259,15 @@ fn check_path(path: &Path, user: &User) -> io::Result<()> {
 }
 
 fn is_entry(line: &str) -> bool {
-    !line.trim().is_empty() && !line.trim().starts_with('#')
+    !unpadded(line).is_empty() && !unpadded(line).starts_with('#')
+}
+
+fn is_token(line: &str) -> bool {
+    unpadded(line).starts_with(token::PREFIX)
 }
 
 fn parse(text: &str) -> Result<KeyRing, Problem> {
-    if text.trim_start().starts_with(token::PREFIX) {
+    if text.lines().any(is_token) {
         return Err(Problem::HasToken);
     }
     let entries = text.lines().zip(1..).filter(|(line, _)| is_entry(line));
@@ -369,7 +391,15 @@ enum Problem {
     Missing,
     #[error("the file or its folder belongs to another user, or its mode denies this access")]
     Foreign,
-    #[error("other users have access to the file: prevent it with `chmod 600`")]
+    #[error(
+        "there is no such file, and it can't be created ({0}): name another one with --key or \
+         CONCOORD_KEY_FILE"
+    )]
+    NotCreated(io::Error),
+    #[error(
+        "other users have access to the file: prevent it with `chmod 600`, or mount a secret of \
+         Kubernetes with `defaultMode: 0440` and an `fsGroup`"
+    )]
     Exposed,
     #[error("the file system is read-only: if the file is a mounted secret, edit that secret")]
     ReadOnly,
@@ -381,6 +411,13 @@ enum Problem {
     HasToken,
     #[error("line {0}: {1}")]
     Line(usize, KeyError),
+    #[error(
+        "line {0}: neither a token nor a cluster key: the line must start with {token} or {key}, \
+         without quotes or other text",
+        token = token::PREFIX,
+        key = key::PREFIX
+    )]
+    Neither(usize),
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error("can't read or write the file: {0}")]

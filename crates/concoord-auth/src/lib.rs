@@ -38,7 +38,7 @@ pub use channel::Channel;
 pub use credentials::{Credentials, KEY_FILE_VARIABLE, contains_secret};
 pub use identity::{Identity, IdentityError, MissingRight};
 pub use key::{ClusterKey, KeyError, KeyRing, PublicKey};
-pub use key_file::{KeyFileError, KeyStore, Place, write_token};
+pub use key_file::{KeyFileError, KeyStore, Place, read_key, write_token};
 pub use password::SessionPasswords;
 pub use rights::{Pattern, PatternError, Right, Rights};
 pub use signature::{Signature, Signed};

@@ -72,10 +72,19 @@ impl Certificate {
     /// # Errors
     /// See [`CertificateError`].
     pub fn load(chain: &Path, key: &Path) -> Result<Self, CertificateError> {
-        let chain = CertificateDer::pem_file_iter(chain)
-            .and_then(Iterator::collect)
+        let read = |path| {
+            let text = concoord_os::decode_text(&std::fs::read(path).map_err(pem::Error::Io)?);
+            // The lines are indented if they were copied from a YAML file.
+            Ok(text
+                .lines()
+                .flat_map(|line| [concoord_os::unpadded(line), "\n"])
+                .collect::<String>())
+        };
+        let chain = read(chain)
+            .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect())
             .map_err(|error| CertificateError::File(chain.into(), error))?;
-        let key = PrivateKeyDer::from_pem_file(key)
+        let key = read(key)
+            .and_then(|text| PrivateKeyDer::from_pem_slice(text.as_bytes()))
             .map_err(|error| CertificateError::File(key.into(), error))?;
         let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_safe_default_protocol_versions()?

@@ -236,10 +236,13 @@ def test_other_hosts_are_served_only_with_a_certificate(dev: Dev, tmp_path: Path
     name = ["-addext", "subjectAltName=IP:127.0.0.1"]
     subprocess.run([*create.split(), *name], cwd=tmp_path, check=True, capture_output=True)
     files = ("--tls-cert", tmp_path / "chain", "--tls-key", tmp_path / "key")
+    context = ssl.create_default_context(cafile=tmp_path / "chain")
+    # The files are saved as on Windows.
+    for file, encoding in [(tmp_path / "chain", "utf-8-sig"), (tmp_path / "key", "utf-16")]:
+        file.write_text(file.read_text(), encoding, newline="\r\n")
     with dev.gateway(*files, "--host", "api.example") as api:
         headers = {"Authorization": f"Bearer {dev.token}", "Host": "api.example"}
         request = urllib.request.Request(f"{api.url}/v1/status", headers=headers)
-        context = ssl.create_default_context(cafile=tmp_path / "chain")
         with urllib.request.urlopen(request, context=context) as reply:
             assert len(json.load(reply)["members"]) == 3
 

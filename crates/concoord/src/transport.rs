@@ -66,7 +66,8 @@ pub(crate) fn connect_on_same_host(
 /// # Errors
 /// If there is no such socket, its user is not trusted, or `CONCOORD_FORCE_TLS` is set.
 pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
-    if std::env::var_os("CONCOORD_FORCE_TLS").is_some_and(|value| !value.is_empty()) {
+    let is_on = |value: String| !["0", "false", "no", "off"].contains(&&*value.to_lowercase());
+    if concoord_os::variable("CONCOORD_FORCE_TLS").is_some_and(is_on) {
         return Err(io::ErrorKind::Unsupported.into());
     }
     // This bind fails unless the address belongs to this host. The address may have moved to

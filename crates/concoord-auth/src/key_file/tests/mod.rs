@@ -66,7 +66,8 @@ fn file_that_others_can_read_is_refused_with_the_command_that_helps() {
     assert_eq!(KeyStore::load(&path).is_ok(), geteuid().is_root());
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     let refused = KeyStore::load(&path).unwrap_err().to_string();
-    assert!(refused.ends_with("prevent it with `chmod 600`"), "{refused}");
+    assert!(refused.contains("prevent it with `chmod 600`"), "{refused}");
+    assert!(refused.ends_with("`defaultMode: 0440` and an `fsGroup`"), "{refused}");
 }
 
 #[test]
@@ -165,7 +166,7 @@ fn damaged_file_is_reported_once_and_previous_keys_remain() {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("{text}hunter2\n")).unwrap();
     let error = store.reload_if_changed().unwrap_err().to_string();
-    let reason = "line 5: not a cluster key: these start with concoord-key-";
+    let reason = format!("line 5: {}", KeyError::OtherText);
     assert_eq!(error, format!("{}: {reason}", path.display()));
     assert!(!store.reload_if_changed().unwrap());
     assert_eq!(store.ring(), &keys);
@@ -191,4 +192,55 @@ fn client_connects_with_a_token_or_as_an_operator() {
     let text = format!("# {}\n{}\n", web.claim(), *web.to_text());
     write(&path, &text, &User::current(), NamedTempFile::persist).unwrap();
     assert_eq!(read_token(&path).unwrap(), web);
+}
+
+/// Returns the line as editors and shells save it.
+fn saved_forms(line: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{line} \r\n");
+    [
+        marked.clone().into(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        format!("# A comment.\r\r\t{line}\u{a0}").into(),
+        [b"# M\xfcller\n", line.as_bytes()].concat(),
+    ]
+}
+
+#[test]
+fn keys_and_tokens_are_read_however_they_were_saved() {
+    let (_home, path) = home();
+    let key = KeyStore::load_or_create(&path).unwrap().ring().primary().clone();
+    let web = Token::sign(&key, &"client web; read *".parse().unwrap()).unwrap();
+    for bytes in saved_forms(&key.to_text()) {
+        assert_eq!(read_key(&bytes[..], "input").unwrap(), key);
+        fs::write(&path, bytes).unwrap();
+        assert!(matches!(write_token(&path, &web).unwrap_err().problem, Problem::HasKeys));
+        KeyStore::add(&path, &ClusterKey::generate(), Place::Last).unwrap();
+        assert_eq!(KeyStore::load(&path).unwrap().ring().primary(), &key);
+    }
+    for bytes in saved_forms(&web.to_text()) {
+        fs::write(&path, bytes).unwrap();
+        assert_eq!(read_token(&path).unwrap(), web);
+        assert!(matches!(KeyStore::load(&path).unwrap_err().problem, Problem::HasToken));
+    }
+}
+
+#[test]
+fn text_around_a_token_is_reported_without_the_token() {
+    let (_home, path) = home();
+    let store = KeyStore::load_or_create(&path).unwrap();
+    let token = Token::sign(store.ring().primary(), &Identity::Replica).unwrap().to_text();
+    for form in ["\"{}\"", "Bearer {}", "TOKEN={}"] {
+        fs::write(&path, form.replace("{}", &token)).unwrap();
+        let error = read_token(&path).unwrap_err().to_string();
+        assert!(error.contains("must start with concoord-token- or concoord-key-"), "{error}");
+        assert!(!contains_secret(&error));
+    }
+}
+
+#[test]
+fn file_that_cannot_be_created_is_reported_with_the_options_for_another() {
+    let (_home, path) = home();
+    KeyStore::load_or_create(&path).unwrap();
+    let error = KeyStore::load_or_create(&path.join("keys")).unwrap_err().to_string();
+    assert!(error.ends_with("with --key or CONCOORD_KEY_FILE"), "{error}");
 }
