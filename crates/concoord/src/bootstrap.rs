@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use concoord_auth::{Credentials, Token, contains_secret};
+use concoord_os::{unpadded, variable};
 use concoord_protocol::address::Address;
 
 use crate::Error;
@@ -69,28 +70,27 @@ impl Bootstrap {
             Some((text, options)) => (text, Some(options)),
             None => (text, None),
         };
-        if text.trim().is_empty() {
+        let endpoints = split_list(text)
+            .map(|part| parse_endpoint(part, DEFAULT_PORT))
+            .collect::<Result<Vec<_>, _>>()?;
+        if endpoints.is_empty() {
             return Err(Error::Bootstrap("no address is given".into()));
         }
-        let endpoints = text
-            .split(',')
-            .map(|part| parse_endpoint(part.trim(), DEFAULT_PORT))
-            .collect::<Result<Vec<_>, _>>()?;
         if endpoints.len() > ENDPOINTS_MAX {
             let what =
                 format!("{} addresses are given, {ENDPOINTS_MAX} is the maximum", endpoints.len());
             return Err(Error::Bootstrap(what));
         }
-        let mut dns = variable
-            .filter(|list| !list.trim().is_empty())
-            .map(|list| (DNS_SERVERS_VARIABLE, list));
+        let mut dns = variable.filter(|it| !it.is_empty()).map(|it| (DNS_SERVERS_VARIABLE, it));
         let mut key_file = None;
-        for option in options.into_iter().flat_map(|options| options.split('&')) {
+        let options = options.map(split_options).unwrap_or_default();
+        for option in &options {
             match option.split_once('=') {
                 Some(("dns", list)) => dns = Some(("?dns=", list)),
                 Some(("key", path)) if !path.is_empty() => key_file = Some(Path::new(path)),
                 _ => {
-                    let known = "use ?dns=ADDRESS:PORT, ?key=FILE, or both joined by &";
+                    let known = "use ?dns=ADDRESS:PORT, ?key=FILE, or both joined by &, and \
+                                 write && for an & in a path";
                     return Err(Error::Bootstrap(format!("'?{option}' is not an option: {known}")));
                 }
             }
@@ -208,8 +208,28 @@ impl FromStr for Bootstrap {
 
     /// Parses the text. Takes DNS servers and key file from the environment if the text has none.
     fn from_str(text: &str) -> Result<Self, Error> {
-        Self::parse_with(text, std::env::var(DNS_SERVERS_VARIABLE).ok().as_deref())
+        Self::parse_with(text, variable(DNS_SERVERS_VARIABLE).as_deref())
     }
+}
+
+/// Returns the entries of a list with commas, without empty ones.
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(unpadded).filter(|entry| !entry.is_empty())
+}
+
+/// Splits the options at each single `&`. Two of them stand for one that is part of a value.
+fn split_options(text: &str) -> Vec<String> {
+    let (mut options, mut option) = (Vec::new(), String::new());
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        if c == '&' && chars.next_if_eq(&'&').is_none() {
+            options.push(std::mem::take(&mut option));
+        } else {
+            option.push(c);
+        }
+    }
+    options.push(option);
+    options
 }
 
 /// Parses an address or name. An address without a port gets `default_port`.
@@ -218,6 +238,13 @@ fn parse_endpoint(text: &str, default_port: u16) -> Result<Endpoint, Error> {
     // Try this first: an IPv6 address without a port contains colons, too.
     if let Some(address) = parse_ip(text, default_port) {
         return Ok(Endpoint::Address(address));
+    }
+    // The port of a URL or of a quoted address is not what is wrong with it.
+    if text.contains(['/', '@', '"', '\'', ';']) || text.contains(char::is_whitespace) {
+        return Err(invalid("is not an address"));
+    }
+    if text.parse::<u16>().is_ok() {
+        return Err(invalid("is a port without a host"));
     }
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
@@ -234,7 +261,7 @@ fn parse_endpoint(text: &str, default_port: u16) -> Result<Endpoint, Error> {
     if !unbracketed.is_ascii() {
         return Err(invalid("is not ASCII: write the name in its ASCII form, xn--…"));
     }
-    if unbracketed.contains([':', '[', ']', '/', '@']) || parse_name(unbracketed).is_none() {
+    if unbracketed.contains([':', '[', ']']) || parse_name(unbracketed).is_none() {
         return Err(invalid("is not an address"));
     }
     Ok(Endpoint::Name { host: unbracketed.to_owned(), port })
@@ -253,13 +280,13 @@ fn parse_ip(text: &str, port: u16) -> Option<SocketAddr> {
 
 /// Parses a list of DNS servers. They must be addresses: names could not be looked up without them.
 fn parse_servers(source: &str, list: &str) -> Result<Vec<SocketAddr>, Error> {
-    let server = |part: &str| match parse_endpoint(part.trim(), DNS_PORT) {
+    let server = |part: &str| match parse_endpoint(part, DNS_PORT) {
         Ok(Endpoint::Address(address)) => Some(address),
         Ok(Endpoint::Name { .. }) | Err(_) => None,
     };
-    let servers: Option<Vec<SocketAddr>> = list.split(',').map(server).collect();
+    let servers: Option<Vec<SocketAddr>> = split_list(list).map(server).collect();
     match servers {
-        Some(servers) if servers.len() <= DNS_SERVERS_MAX => Ok(servers),
+        Some(servers) if (1..=DNS_SERVERS_MAX).contains(&servers.len()) => Ok(servers),
         _ => Err(Error::Bootstrap(format!(
             "{source} '{list}' names no DNS server: write its address, as 127.0.0.1:5353, or up \
              to {DNS_SERVERS_MAX} with commas"
@@ -291,6 +318,7 @@ mod tests {
         let expected = vec![address("127.0.0.1:14000"), name("example.org", Some(14001))];
         assert_eq!(parsed("127.0.0.1:14000, example.org:14001"), expected);
         assert_eq!(parsed(" 127.0.0.1 ,example.org:14001 "), expected);
+        assert_eq!(parsed("\u{feff}127.0.0.1,,example.org:14001,\r\n"), expected);
         assert_eq!(parsed("counterdomain.com"), [name("counterdomain.com", None)]);
         assert_eq!(parsed("counter_1.example."), [name("counter_1.example.", None)]);
     }
@@ -336,6 +364,13 @@ mod tests {
     }
 
     #[test]
+    fn doubled_ampersand_is_part_of_the_path() {
+        let bootstrap = Bootstrap::parse_with("a?key=/R&&D/&&dns=?&&&dns=::1", None).unwrap();
+        assert_eq!(bootstrap.credentials.path(), Path::new("/R&D/&dns=?&"));
+        assert_eq!(bootstrap.servers.len(), 1);
+    }
+
+    #[test]
     fn addresses_keep_the_given_order() {
         let bootstrap = Bootstrap::parse_with("a, 10.0.0.1, b", None).unwrap();
         let to = |ports: &[u16]| {
@@ -352,7 +387,14 @@ mod tests {
         for (text, part) in [
             ("", "no address"),
             ("?dns=127.0.0.1", "no address"),
-            ("a:1,,b:2", "'' is not an address"),
+            (" , ", "no address"),
+            ("14000", "'14000' is a port without a host"),
+            ("a:1/", "'a:1/' is not an address"),
+            ("tcp://a", "is not an address"),
+            ("'a:1'", "is not an address"),
+            (r#"["a:1", "b:2"]"#, "is not an address"),
+            ("a:1 b", "is not an address"),
+            ("a?key=R&D/token", "write && for an & in a path"),
             ("a:port", "'a:port' has no port"),
             ("a:0", "'a:0' has no port"),
             ("a:70000", "'a:70000' has no port"),

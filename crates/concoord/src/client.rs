@@ -156,7 +156,8 @@ impl Client {
     /// - `?dns=ADDRESS:PORT` at the end names the DNS server to ask, as does the environment
     ///   variable `CONCOORD_DNS`. The default is the configuration of this host.
     /// - `?key=FILE` names the file with the client's token or the cluster key, as does the variable
-    ///   `CONCOORD_KEY_FILE`. The default is `~/.config/concoord/keys`. Join two options by `&`.
+    ///   `CONCOORD_KEY_FILE`. The default is `~/.config/concoord/keys`. Join two options by `&`,
+    ///   and write `&&` for an `&` in the path.
     ///
     /// # Errors
     /// [`Error::Bootstrap`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Denied`].

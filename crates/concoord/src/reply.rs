@@ -4,7 +4,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
-use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX};
+use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::Status;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::QuotaStatus;
@@ -36,6 +36,16 @@ pub(crate) fn check_method(method: &str, class: Option<&str>) -> Result<(), Erro
             class: class.unwrap_or("the").to_owned(),
             method: method.to_owned(),
         }));
+    }
+    Ok(())
+}
+
+/// Checks the size of the name of an object or a class, as replicas do. They would close the
+/// connection if a message had a very long one.
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
+    if name.len() > NAME_BYTES_MAX {
+        let words = format!("the name of an object has at most {NAME_BYTES_MAX} bytes");
+        return Err(Error::Refusal(Refusal::NoSuchObject(words)));
     }
     Ok(())
 }

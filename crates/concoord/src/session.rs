@@ -92,6 +92,7 @@ use self::polls::Polls;
 pub use self::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
 use crate::Error;
 use crate::bootstrap::Bootstrap;
+use crate::reply::check_name;
 use crate::route::Route;
 
 /// How long a client that closes waits until [`Session::is_releasing`] is false. This is enough to
@@ -249,6 +250,12 @@ impl Session {
 
     /// Makes a call, or a poll for events.
     pub fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
+        let guarding = new_call.guard.as_ref().map(|guard| &guard.object);
+        let names = guarding.into_iter().chain([&new_call.object]);
+        let mut names = names.flat_map(|it| [&it.class, &it.name]).chain(&self.class);
+        if let Err(error) = names.try_for_each(|name| check_name(name)) {
+            return self.done.push_back((ticket, Err(error)));
+        }
         if new_call.method == EVENTS {
             return self.poll(now, ticket, new_call);
         }
@@ -265,6 +272,9 @@ impl Session {
 
     /// Sends a query.
     pub(crate) fn query(&mut self, now: Duration, ticket: Ticket, query: Query) {
+        if let Some(Err(error)) = self.class.as_deref().map(check_name) {
+            return self.done.push_back((ticket, Err(error)));
+        }
         if matches!((&self.link, query), (Link::Up(_), Query::Ready)) {
             self.done.push_back((ticket, Ok(Reply::Ready(self.default_class.clone()))));
             return;

@@ -41,8 +41,10 @@ pub(crate) enum Denial {
     NotReplica,
     #[error("session {0} belongs to another client")]
     ForeignSession(SessionId),
-    #[error("the name of the object or method is too long")]
+    #[error("the name of an object has at most {NAME_BYTES_MAX} bytes")]
     LongName,
+    #[error("the name of a method has at most {METHOD_BYTES_MAX} bytes")]
+    LongMethod,
 }
 
 impl Authorizer {
@@ -184,10 +186,11 @@ impl Authorizer {
         method: &str,
     ) -> Result<(), Denial> {
         // Limit the length of the names first: a denial copies them into the audit log.
-        if object.name.len().max(object.class.len()) > NAME_BYTES_MAX
-            || method.len() > METHOD_BYTES_MAX
-        {
+        if object.name.len().max(object.class.len()) > NAME_BYTES_MAX {
             return Err(Denial::LongName);
+        }
+        if method.len() > METHOD_BYTES_MAX {
+            return Err(Denial::LongMethod);
         }
         // A right for any name of the class counts. A denial shows the present one.
         let check = |class: &str| self.identity.check(right, class, &object.name, method);
@@ -201,14 +204,17 @@ impl Denial {
     /// Returns the answer to the denied request; `None` if the connection must be closed.
     pub(crate) fn answer(&self, request: &Request) -> Option<Answer> {
         let text = self.to_string();
+        // No right would help with a long name, so the client gets the same error as an operator.
+        let refusal =
+            if matches!(self, Self::LongName) { Refusal::NoSuchObject } else { Refusal::Denied };
         match (self, request) {
             (Self::ForeignSession(_), _) => None,
             (_, Request::Call(call)) => {
-                let outcome = Outcome::Refused(Refusal::Denied(text));
+                let outcome = Outcome::Refused(refusal(text));
                 Some(Answer::Reply { sequence: call.sequence, outcome })
             }
             (_, Request::Events(number, _)) => {
-                Some(Answer::Events(*number, Outcome::Refused(Refusal::Denied(text))))
+                Some(Answer::Events(*number, Outcome::Refused(refusal(text))))
             }
             _ => Some(Answer::Admin(AdminResponse::Refused(text))),
         }

@@ -1,5 +1,7 @@
 //! Tests of calls and queries: numbers, acknowledgements, timeouts and the end of the client.
 
+use concoord_protocol::call::ObjectName;
+
 use super::*;
 
 #[test]
@@ -156,4 +158,17 @@ fn closing_ends_the_session_and_all_calls() {
     let ends = [(sent, Err(Error::SessionExpired)), (query, Err(Error::Closed))];
     assert_eq!(harness.results(), ends);
     assert_eq!(harness.session.dial(harness.now), Dial::Idle);
+}
+
+#[test]
+fn call_with_too_long_a_name_is_refused_and_not_sent() {
+    let mut harness = Harness::open(&[1]);
+    for (bytes, is_sent) in [(1024, true), (1025, false)] {
+        let object = ObjectName { class: "Counter".into(), name: "n".repeat(bytes) };
+        let new_call = NewCall { object, method: "increment".into(), ..NewCall::default() };
+        harness.session.call(harness.now, Ticket(bytes as u64), new_call);
+        assert_eq!(calls(&harness.received()).len(), usize::from(is_sent));
+    }
+    let [(_, Err(error))] = &harness.results()[..] else { panic!("one error") };
+    assert_eq!(error.to_string(), "the name of an object has at most 1024 bytes");
 }
