@@ -258,7 +258,11 @@ pub enum Refusal {
     #[error("the client has acknowledged the reply to this call, and it was deleted")]
     Superseded,
     /// The session has too many open or parked calls, or too many watches.
-    #[error("too many calls are open in this session")]
+    #[error(
+        "too many calls are open in this session, or it has the maximum of {} watches: end some, or \
+         use another session",
+        crate::limits::SESSION_WATCHES_MAX
+    )]
     TooManyCalls,
     /// The cluster has [`crate::limits::SESSIONS_MAX`] sessions.
     #[error("the cluster has the maximum number of sessions")]

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
@@ -54,6 +55,11 @@ impl ItemStore for ByDueTime {
         let due = match call.seconds(1)? {
             None => context.step.clock_ms,
             Some(Seconds::Ms(ms)) => context.after(ms),
+            Some(Seconds::Forever) if call.version >= Version::V2 => {
+                let words = "'delay' must be at most 1000000000 seconds: it is a duration, not a \
+                             point in time";
+                return Err(Exception::builtin("ValueError", words));
+            }
             Some(Seconds::MinusOne | Seconds::Negative | Seconds::Forever) => {
                 let words = "'delay' must be a non-negative number of seconds";
                 return Err(Exception::builtin("ValueError", words));
@@ -181,5 +187,14 @@ mod tests {
             let arguments = vec![Value::None, delay];
             assert_eq!(harness.raises(caller(1), "put", arguments).0, "ValueError");
         }
+    }
+
+    #[test]
+    fn too_long_a_delay_is_reported_with_the_maximum() {
+        let mut harness = ObjectHarness::new(DelayQueue::default());
+        put(&mut harness, 1, 1e9);
+        let (_, words) =
+            harness.raises(caller(1), "put", vec![Value::None, Value::Float(1e9 + 1.0)]);
+        assert!(words.contains("at most 1000000000 seconds"), "{words}");
     }
 }
