@@ -16,6 +16,8 @@ use concoord_protocol::address::Address;
 use jiff::Timestamp;
 use serde_json::{Value as Json, json};
 
+use crate::observe::escape;
+
 /// Equal refusals are recorded once in this time, so that an attacker can't fill the disk.
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -124,6 +126,7 @@ impl AuditLog {
             "address": source.as_ref().map(Source::to_string),
             "detail": detail,
         });
+        let record = escape::json(&record.to_string());
         match self.file.as_ref().map(|path| append(path, &format!("{record}\n"))) {
             None => tracing::info!(target: "audit", "{record}"),
             Some(Err(error)) => tracing::error!(target: "audit", "{error}: {record}"),

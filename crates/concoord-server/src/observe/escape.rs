@@ -18,9 +18,12 @@ pub fn json(text: &str) -> String {
     replace(text, |c| is_harmful(c) && c > ' ', |c| format!("\\u{:04x}", u32::from(c)))
 }
 
-/// Control characters, Unicode's separators of lines and paragraphs, and changes of direction.
+/// Control characters, Unicode's separators of lines and paragraphs, changes of direction, and the
+/// byte order mark, which is invisible.
 fn is_harmful(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
 }
 
 fn replace(text: &str, is_escaped: fn(char) -> bool, escape: fn(char) -> String) -> String {
@@ -37,12 +40,12 @@ mod tests {
 
     use super::*;
 
-    const TEXT: &str = "ä\u{1b}[2J\r\n\t\u{7f}\u{9b}\u{202e}";
+    const TEXT: &str = "ä\u{1b}[2J\r\n\t\u{7f}\u{9b}\u{202e}\u{200f}";
 
     #[test]
     fn harmful_characters_are_escaped_once() {
-        assert_eq!(line(TEXT), r"ä\u{1b}[2J\r\n\t\u{7f}\u{9b}\u{202e}");
-        assert_eq!(lines(TEXT), "ä\\u{1b}[2J\\r\n\t\\u{7f}\\u{9b}\\u{202e}");
+        assert_eq!(line(TEXT), r"ä\u{1b}[2J\r\n\t\u{7f}\u{9b}\u{202e}\u{200f}");
+        assert_eq!(lines(TEXT), "ä\\u{1b}[2J\\r\n\t\\u{7f}\\u{9b}\\u{202e}\\u{200f}");
         assert_eq!(lines(&line(TEXT)), line(TEXT));
     }
 

@@ -102,12 +102,13 @@ impl FormatFields<'_> for EscapedFields {
 }
 
 fn filter(debug: bool) -> io::Result<Targets> {
-    let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
-    if text.is_empty() {
+    let Some(text) = concoord_os::variable(FILTER_VARIABLE) else {
         let level = if debug { LevelFilter::DEBUG } else { LevelFilter::INFO };
         return Ok(Targets::new().with_default(level));
-    }
-    text.parse().map_err(|_| {
+    };
+    // The parser would take ` debug` or an empty entry for the name of a target.
+    let text = text.replace(' ', "");
+    text.trim_matches(',').parse().map_err(|_| {
         let hint = "write a level such as debug, or levels by target such as info,worker=debug";
         io::Error::other(format!("{FILTER_VARIABLE}={text:?} is not a valid filter: {hint}"))
     })
@@ -180,7 +181,8 @@ impl Link {
             line += &format!("\"dropped\":{dropped},");
         }
         let rest = record.strip_prefix(b"{").unwrap_or(record);
-        let sent = stream.write_all(&[line.as_bytes(), rest].concat());
+        line += &escape::json(&String::from_utf8_lossy(rest));
+        let sent = stream.write_all(line.as_bytes());
         if sent.is_ok() {
             self.stream = Some(stream);
         } else {

@@ -123,7 +123,7 @@ impl DataFolder {
         // Check this before changing anything: the path may be that of another program's folder.
         Self::content_of(path)?;
         fs::set_permissions(path, Permissions::from_mode(0o700))
-            .map_err(|error| StorageError::io(path, error))?;
+            .map_err(|error| StorageError::not_private(path, error))?;
         let lock = Self::lock(path)?;
         Ok(Self { path: path.into(), lock })
     }

@@ -19,6 +19,19 @@ impl StorageError {
         Self::new(path, format_args!(" can't be used: {error}"))
     }
 
+    /// The mode of the folder can't be changed.
+    pub(super) fn not_private(folder: &Path, error: io::Error) -> Self {
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return Self::io(folder, error);
+        }
+        let text = format!(
+            " belongs to another user, so the replica can't make it private: change its owner, or \
+             name a new folder inside it, as in --data-dir {}",
+            folder.join("data").display()
+        );
+        Self::new(folder, text)
+    }
+
     /// A newer version wrote the folder.
     pub(super) fn newer(folder: &Path, format: u32) -> Self {
         let text = format!(

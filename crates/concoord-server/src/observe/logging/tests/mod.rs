@@ -20,6 +20,7 @@ impl Lines {
     fn next(&mut self) -> Value {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
+        assert_eq!(escape::lines(&line), line, "`concoord logger` would spoil the JSON");
         serde_json::from_str(&line).unwrap()
     }
 }
@@ -40,14 +41,14 @@ fn logging_to(address: String, log: impl FnOnce()) {
 fn record_is_a_json_line_that_names_its_replica() {
     let (listener, address) = bound();
     logging_to(address, || {
-        tracing::warn!(members = 3, text = "x\ny", "the view changed");
+        tracing::warn!(members = 3, text = "x\ny\u{9b}\u{202e}", "the view changed");
     });
     let record = Lines::accept(&listener).next();
     assert_eq!(record["replica"], "127.0.0.1:14000");
     assert_eq!(record["level"], "WARN");
     assert_eq!(record["message"], "the view changed");
     assert_eq!(record["members"], 3);
-    assert_eq!(record["text"], "x\ny");
+    assert_eq!(record["text"], "x\ny\u{9b}\u{202e}");
     assert!(record["timestamp"].as_str().unwrap().ends_with('Z'));
     assert_eq!(record["target"], module_path!());
 }
