@@ -1,13 +1,15 @@
 //! The options that say where a replica listens, and which address it advertises.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use concoord::Bootstrap;
+use concoord_os::unpadded;
 use concoord_protocol::address::Address;
 use concoord_server::net::own_address::local_address;
 
 use super::exit::{Exit, Failure};
+use super::listen_address;
 use super::output::note;
 
 /// The ports that are tried if none is given.
@@ -16,14 +18,14 @@ const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddressOptions {
     /// Address of the replica; 0.0.0.0 listens on all addresses [default: that of this host]
-    #[arg(short, long)]
-    addr: Option<String>,
+    #[arg(short, long, value_parser = listen_address::ip)]
+    addr: Option<IpAddr>,
     /// Port of the replica [default: the first free one of 14000-15000]
     #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
     /// Name or IP address at which others reach the replica; it may change between starts
     /// [default: this host's entry in -b, or -a and -p]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| unpadded(text).parse::<Address>())]
     advertise: Option<Address>,
 }
 
@@ -39,7 +41,7 @@ impl AddressOptions {
         &self,
         boot: Option<&Bootstrap>,
     ) -> Result<(TcpListener, Address), Failure> {
-        let given_ip = self.addr.as_deref().map(parse_ip).transpose()?;
+        let given_ip = self.addr;
         if let Some(advertise) = &self.advertise {
             let ip = given_ip.unwrap_or_else(|| {
                 wildcard(advertise.as_ip().or_else(|| local_address(advertise)))
@@ -90,18 +92,10 @@ fn wildcard(like: Option<SocketAddr>) -> IpAddr {
     }
 }
 
-/// Parses or resolves the value of `-a`.
-fn parse_ip(name: &str) -> Result<IpAddr, Failure> {
-    look_up(name).ok_or_else(|| {
-        let text = "write an address without a port, such as -a 127.0.0.1 -p 14000";
-        Failure::usage(format!("{name} has no address: {text}"))
-    })
-}
-
 /// Returns the address to which the name of this host resolves, or the loopback address.
 pub(crate) fn host_address() -> IpAddr {
     let name = concoord_os::host_name();
-    let address = look_up(&name).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    let address = listen_address::ip(&name).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     if address.is_loopback() {
         note(format!(
             "The name of this host, {name}, does not resolve to an address that other hosts reach, \
@@ -117,12 +111,6 @@ fn reachable(mut listening: SocketAddr) -> SocketAddr {
         listening.set_ip(host_address());
     }
     listening
-}
-
-/// Resolves a name to its first IPv4 address, or to its first address if there is none.
-fn look_up(name: &str) -> Option<IpAddr> {
-    let found: Vec<IpAddr> = (name, 0).to_socket_addrs().ok()?.map(|found| found.ip()).collect();
-    found.iter().find(|ip| ip.is_ipv4()).or_else(|| found.first()).copied()
 }
 
 /// Listens on the port, or on the first free one. The listener is passed on, so that no other
@@ -185,12 +173,6 @@ mod tests {
         let failure = listen([192, 0, 2, 1].into(), None).unwrap_err();
         assert_eq!(failure.exit, Exit::Bind);
         assert!(failure.message.contains("not an address of this host"), "{}", failure.message);
-    }
-
-    #[test]
-    fn name_without_an_address_is_refused() {
-        assert_eq!(parse_ip("no such host").unwrap_err().exit, Exit::Usage);
-        assert_eq!(parse_ip("127.0.0.1").unwrap(), Ipv4Addr::LOCALHOST);
     }
 
     #[test]

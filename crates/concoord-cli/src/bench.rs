@@ -76,8 +76,8 @@ pub(crate) struct Options {
     /// Number of connections and sessions, which the clients share [default: one for each]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     connections: Option<u16>,
-    /// How long to measure, in seconds
-    #[arg(short, long, value_parser = seconds, default_value = "10")]
+    /// How long to measure
+    #[arg(short, long, value_parser = seconds, value_name = "DURATION", default_value = "10s")]
     seconds: Duration,
     /// Print JSON
     #[arg(long)]

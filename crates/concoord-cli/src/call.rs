@@ -47,8 +47,8 @@ pub(crate) struct Options {
     plain: bool,
     #[command(flatten)]
     integers: IntegerOptions,
-    /// Timeout of the call, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "60")]
+    /// Timeout of the call
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "60s")]
     timeout: Duration,
 }
 

@@ -30,8 +30,8 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// How long to wait for each reply, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10")]
+    /// How long to wait for each reply
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "10s")]
     timeout: Duration,
 }
 

@@ -6,12 +6,13 @@ use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
 use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
+use concoord_server::observe::escape;
 
 use super::exit::{Exit, Failure, unexpected_answer};
 
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
-        Self::new(Exit::Refused, error)
+        Self::new(Exit::Refused, escape::line(&error.to_string()))
     }
 }
 

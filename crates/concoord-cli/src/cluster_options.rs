@@ -58,7 +58,7 @@ impl KeyOption {
 /// Adds the option `key` to a bootstrap.
 pub(crate) fn with_key(boot: &str, path: &Path) -> String {
     let separator = if boot.contains('?') { '&' } else { '?' };
-    format!("{boot}{separator}key={}", path.display())
+    format!("{boot}{separator}key={}", path.to_string_lossy().replace('&', "&&"))
 }
 
 /// Returns the bootstrap of one replica, with the options of `boot`.

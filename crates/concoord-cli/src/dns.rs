@@ -32,8 +32,8 @@ pub(crate) struct ZoneOptions {
     /// The domain [default: the domain of the cluster's name servers]
     #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
     domainname: Option<String>,
-    /// Seconds that resolvers may cache the records; must be the same as at the replicas
-    #[arg(long, value_name = "SECONDS", value_parser = ttl(), default_value_t = DNS_TTL)]
+    /// How long resolvers may cache the records; must be the same as at the replicas
+    #[arg(long, value_name = "DURATION", value_parser = ttl(), default_value_t = DNS_TTL)]
     dns_ttl: u32,
 }
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use clap::builder::RangedI64ValueParser;
+use clap::builder::TypedValueParser;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
 use concoord_server::ReplicaConfig;
 use concoord_server::net::own_address::local_address;
@@ -11,7 +11,9 @@ use concoord_server::net::own_address::local_address;
 use super::address_options::host_address;
 use super::cluster_options::{KeyOption, with_key};
 use super::exit::{Exit, Failure};
+use super::listen_address;
 use super::output::note;
+use super::parse::seconds;
 use super::replica_connection::ReplicaConnection;
 
 /// Timeout for looking up the domain of `-n`, and for connecting to each of its addresses.
@@ -28,8 +30,8 @@ pub(crate) struct DnsOptions {
     /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
     #[arg(long, value_name = "ID", requires = "route53")]
     hosted_zone: Option<String>,
-    /// Seconds that resolvers may cache the records [default: 5]
-    #[arg(long, value_name = "SECONDS", requires = "domainname", value_parser = ttl())]
+    /// How long resolvers may cache the records [default: 5s]
+    #[arg(long, value_name = "DURATION", requires = "domainname", value_parser = ttl())]
     dns_ttl: Option<u32>,
     /// Address for DNS queries, or several separated by commas [default: that of the replica]
     #[arg(
@@ -37,7 +39,8 @@ pub(crate) struct DnsOptions {
         value_name = "ADDRESS",
         requires = "domainname",
         conflicts_with = "route53",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = listen_address::ip
     )]
     dns_addr: Vec<IpAddr>,
     /// Port for DNS queries [default: 53]
@@ -49,8 +52,13 @@ pub(crate) struct DnsOptions {
 pub(crate) const DNS_TTL: u32 = 5;
 
 /// Parses a time to live: at most one day.
-pub(crate) fn ttl() -> RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(1..=86_400)
+pub(crate) fn ttl() -> impl TypedValueParser<Value = u32> {
+    |text: &str| {
+        let whole = seconds(text).ok().filter(|ttl| ttl.subsec_nanos() == 0);
+        let ttl = whole.and_then(|ttl| u32::try_from(ttl.as_secs()).ok());
+        ttl.filter(|ttl| *ttl <= 86_400)
+            .ok_or("write whole seconds from 1s to 1d, such as 30s or 5m")
+    }
 }
 
 impl DnsOptions {

@@ -43,8 +43,8 @@ pub(crate) struct Options {
     integers: IntegerOptions,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// How long the replica may send nothing, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
+    /// How long the replica may send nothing
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "30s")]
     timeout: Duration,
 }
 

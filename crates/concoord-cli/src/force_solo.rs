@@ -29,8 +29,8 @@ pub(crate) struct Options {
     /// Don't ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Timeout in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10")]
+    /// How long to wait for the replica
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "10s")]
     timeout: Duration,
 }
 

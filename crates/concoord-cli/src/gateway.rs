@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::listen_address::host_and_port;
 use super::output::say;
 use super::parse::seconds;
 use super::runtime::runtime;
@@ -31,7 +32,7 @@ pub(crate) struct Options {
     #[arg(short, long, value_name = "BOOTSTRAP", default_value = BOOTSTRAP)]
     boot: String,
     /// Address to listen on; any other than a loopback address needs --tls-cert
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = LISTEN)]
+    #[arg(long, value_parser = host_and_port, value_name = "ADDRESS:PORT", default_value = LISTEN)]
     listen: SocketAddr,
     /// Serve HTTPS with this certificate chain (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_key")]
@@ -46,11 +47,11 @@ pub(crate) struct Options {
     /// Let the pages of this site use the gateway, such as `https://app.example.com`; may be repeated
     #[arg(long, value_name = "ORIGIN")]
     allow_origin: Vec<AllowedOrigin>,
-    /// Timeout of a call in seconds, without the time that it waits for a lock or an item
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "30")]
+    /// Timeout of a call, without the time that it waits for a lock or an item
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "30s")]
     timeout: Duration,
-    /// How long a connection may be idle once it has shown a valid token, in seconds [default: 75]
-    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    /// How long a connection may be idle once it has shown a valid token [default: 75s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     idle_timeout: Option<Duration>,
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let config = GatewayConfig {
         bootstrap: options.boot.parse()?,
         certificate,
-        hosts: options.host.clone(),
+        hosts: options.host.iter().map(|text| host_name(text).into()).collect(),
         origins: options.allow_origin.clone(),
         timeout: options.timeout,
         idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
@@ -91,6 +92,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     })
 }
 
+/// Returns the name in the value of `--host`, which people also write with a port or as a URL.
+fn host_name(text: &str) -> &str {
+    let text = concoord_os::unpadded(text);
+    let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+    rest.split([':', '/']).next().unwrap_or(rest)
+}
+
 async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).await.map_err(|error| {
         Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --listen"))
@@ -101,4 +109,16 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
 pub(crate) fn raise_file_limit() {
     // If this fails, the gateway serves fewer clients.
     concoord_os::raise_file_limit().unwrap_or_default();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_may_have_a_port_or_be_a_url() {
+        for text in ["api.example", "api.example:8140", "https://api.example/", "api.example\r"] {
+            assert_eq!(host_name(text), "api.example");
+        }
+    }
 }

@@ -8,12 +8,13 @@ use std::time::Duration;
 use concoord::history::{Page, Position, Query, Record, is_no_history};
 use concoord::{Client, Error, Refusal};
 use jiff::civil::{DateTime, Time};
-use jiff::{Span, Timestamp, ZonedDateTime};
+use jiff::{Timestamp, ZonedDateTime};
 
 use self::history_source::Source;
 use self::history_table::{Printer, has_holders, is_acquisition};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
+use crate::units;
 
 /// How many records are shown if no option says where to begin.
 const DEFAULT_LIMIT: usize = 100;
@@ -192,7 +193,7 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
         let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
         day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
     } else {
-        now.checked_sub(text.parse::<Span>().ok()?.abs()).ok()?
+        now.checked_sub(units::duration(text.trim_start_matches('-'))?).ok()?
     };
     Some(zoned.timestamp())
 }

@@ -35,8 +35,8 @@ pub(crate) struct Options {
     json: bool,
     #[command(flatten)]
     integers: IntegerOptions,
-    /// How long to wait for each reply, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10", global = true)]
+    /// How long to wait for each reply
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "10s", global = true)]
     timeout: Duration,
 }
 

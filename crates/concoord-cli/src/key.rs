@@ -1,6 +1,6 @@
 //! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
 
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use concoord::{Arguments, Client, Options as ClientOptions, status_of};
 use concoord_auth::{
     ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
-    Token, TokenError, write_token,
+    Token, TokenError, read_key, write_token,
 };
-use concoord_os::Destination;
+use concoord_os::{Destination, unpadded};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{KeyChange, Request};
 use concoord_protocol::operation::Operation;
@@ -25,10 +25,9 @@ use serde_json::json;
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say, say_result};
-use super::{admin, status};
+use super::{admin, status, units};
 
-/// Maximum bytes of standard input. A key has less than 100.
-const INPUT_BYTES_MAX: u64 = 4 << 10;
+const DAY: Duration = Duration::from_hours(24);
 
 /// How long a replica may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,8 +120,7 @@ fn add(path: &Path) -> Result<(), Failure> {
     if io::stdin().is_terminal() {
         note("Paste the line that `concoord key show` prints, then press Enter and Ctrl-D:");
     }
-    let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX)).map_err(Failure::failed)?;
-    let key: ClusterKey = text.parse().map_err(Failure::usage)?;
+    let key = read_key(io::stdin(), "standard input").map_err(Failure::usage)?;
     KeyStore::add(path, &key, Place::First)?;
     note(format!("key {} is now the primary key in {}", key.public().id(), path.display()));
     for other in KeyStore::load(path)?.ring().keys().skip(1) {
@@ -175,13 +173,20 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
 /// Parses `90d` or `2030-06-01`.
 fn last_day(text: &str) -> Result<Date, &'static str> {
     let today = TimeZone::UTC.to_datetime(Timestamp::now()).date();
-    let day = match text.strip_suffix('d').map(str::parse::<u16>) {
-        Some(Ok(days)) => today.checked_add(Duration::from_hours(24 * u64::from(days))),
-        _ => text.parse(),
+    let text = unpadded(text);
+    // A `Date` would silently drop a part of a day, and a time that follows the date.
+    let (day, has_time) = match units::duration(text) {
+        Some(valid) => (today.checked_add(valid), valid.as_nanos() % DAY.as_nanos() > 0),
+        None => (text.parse(), text.contains(['T', 't', ' '])),
     };
-    day.ok()
-        .filter(|day| *day >= today)
-        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01")
+    match day {
+        Ok(_) if has_time => Err(
+            "a token expires at the end of a day in UTC: write whole days such as 90d, or a date \
+             without a time",
+        ),
+        Ok(day) if day >= today => Ok(day),
+        _ => Err("write a number of days such as 90d, or a future date such as 2030-06-01"),
+    }
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
@@ -306,5 +311,23 @@ fn send_to_all(members: &[(Address, String)], change: KeyChange) -> Result<(), F
 impl From<KeyFileError> for Failure {
     fn from(error: KeyFileError) -> Self {
         Self::failed(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_expires_after_whole_days() {
+        assert_eq!(last_day("2099-06-01\r"), Ok(Date::constant(2099, 6, 1)));
+        assert!(last_day("0d").unwrap() < last_day("48h").unwrap());
+        assert!(last_day("13d").unwrap() < last_day("2w").unwrap());
+        for text in ["2099-06-01T08:00:00", "2099-06-01 08:00", "12h", "1.5d"] {
+            assert!(last_day(text).unwrap_err().contains("at the end of a day"), "{text}");
+        }
+        for text in ["90", "2001-01-01", "01/06/2099", "9999999d"] {
+            assert!(last_day(text).unwrap_err().contains("future date"), "{text}");
+        }
     }
 }

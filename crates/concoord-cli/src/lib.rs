@@ -31,6 +31,7 @@ mod history_status;
 mod holders;
 mod jobs;
 mod key;
+mod listen_address;
 mod lock;
 mod locks;
 mod logger;
@@ -55,14 +56,17 @@ mod state_text;
 mod status;
 mod supervise;
 mod time_text;
+mod units;
 mod upgrade;
 mod worker;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::error::ContextValue;
 use clap::{CommandFactory, Parser, Subcommand};
 use concoord_auth::contains_secret;
+use concoord_server::observe::escape;
 use exit::{EXIT_CODES, Failure};
 use output::note;
 
@@ -191,7 +195,7 @@ where
     }
     let result = match Program::try_parse_from(&arguments) {
         Ok(program) => run(program, arguments.first(), python),
-        Err(error) => explain(&error, arguments.get(1)),
+        Err(error) => explain(error, &arguments),
     };
     result.unwrap_or_else(|failure| {
         note(format!("concoord: {}", failure.message));
@@ -200,15 +204,27 @@ where
 }
 
 /// Prints the help, or why a command line is invalid. Returns the exit code.
-fn explain(error: &clap::Error, subcommand: Option<&OsString>) -> Result<u8, Failure> {
+fn explain(mut error: clap::Error, arguments: &[OsString]) -> Result<u8, Failure> {
     for (name, feature) in OPTIONAL_COMMANDS {
-        let is_given = subcommand.is_some_and(|given| given.eq_ignore_ascii_case(name));
+        let is_given = arguments.get(1).is_some_and(|given| given.eq_ignore_ascii_case(name));
         if is_given && Program::command().find_subcommand(name).is_none() {
             return Err(Failure::lacks_feature(name, feature));
         }
     }
-    // Printing fails if the reader has closed its end. This is not an error.
-    drop(error.print());
+    let is_harmless = |text: &str| escape::line(text) == text;
+    if error.use_stderr() && !arguments.iter().all(|it| is_harmless(&it.to_string_lossy())) {
+        // clap quotes arguments as they are, between its own codes for colours.
+        let context: Vec<_> = error.context().map(|(kind, value)| (kind, value.clone())).collect();
+        for (kind, value) in context {
+            if let ContextValue::String(text) = value {
+                error.insert(kind, ContextValue::String(escape::line(&text)));
+            }
+        }
+        note(error.to_string().trim_end());
+    } else {
+        // Printing fails if the reader has closed its end. This is not an error.
+        drop(error.print());
+    }
     Ok(u8::try_from(error.exit_code()).unwrap_or(exit::Exit::Failed as u8))
 }
 
@@ -288,6 +304,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    mod option_tests;
+
     use super::*;
 
     #[test]

@@ -48,11 +48,11 @@ pub(crate) struct Common {
     command: Vec<OsString>,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// How long to wait, in seconds [default: for ever]
-    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    /// How long to wait [default: for ever]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     timeout: Option<Duration>,
-    /// Seconds between SIGTERM and SIGKILL when the command is ended
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "5")]
+    /// The time between SIGTERM and SIGKILL when the command is ended
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "5s")]
     grace: Duration,
     /// What to do with the command if the lock, permit or leadership is lost while it runs
     #[arg(long, value_enum, default_value = "end")]

@@ -26,8 +26,8 @@ pub(crate) struct Options {
     json: bool,
     #[command(flatten)]
     integers: IntegerOptions,
-    /// How long to wait for each reply, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "10")]
+    /// How long to wait for each reply
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "10s")]
     timeout: Duration,
 }
 

@@ -1,9 +1,11 @@
 //! `concoord logger`: prints the log records that replicas send.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
 
+use concoord_os::unpadded;
+use concoord_protocol::address::{Address, InvalidAddress};
 use concoord_server::observe::escape;
 use concoord_server::observe::logging::LINE_BYTES_MAX;
 use jiff::Timestamp;
@@ -12,9 +14,13 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::listen_address;
 use super::output::{note, say};
 use super::runtime::runtime;
 use super::signals::stop_request;
+
+/// The default port of a logger.
+const PORT: u16 = 12000;
 
 /// Maximum number of connected senders: far more than a cluster has members.
 const SENDERS_MAX: usize = 256;
@@ -23,11 +29,20 @@ const SENDERS_MAX: usize = 256;
 #[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
     /// Address to listen on
-    #[arg(short, long, default_value = "127.0.0.1")]
-    addr: String,
+    #[arg(short, long, value_parser = listen_address::host, default_value = "127.0.0.1")]
+    addr: SocketAddr,
     /// Port to listen on
-    #[arg(short, long, default_value_t = 12000)]
+    #[arg(short, long, default_value_t = PORT)]
     port: u16,
+}
+
+/// Parses the address at which a replica finds its logger. Its host or its port may be omitted.
+pub(crate) fn address(text: &str) -> Result<Address, InvalidAddress> {
+    let text = unpadded(text);
+    match text.strip_prefix(':').unwrap_or(text).parse() {
+        Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
+        Err(_) => text.parse().or_else(|_| format!("{text}:{PORT}").parse()),
+    }
 }
 
 /// Prints `TIME SENDER RECORD` for each line that arrives, until Ctrl-C or SIGTERM, or until the
@@ -35,9 +50,10 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     runtime()?.block_on(async {
         let stop = stop_request()?;
-        let place = (options.addr.as_str(), options.port);
+        let mut place = options.addr;
+        place.set_port(options.port);
         let listener = TcpListener::bind(place).await.map_err(|error| {
-            let message = format!("Cannot bind to {}:{} ({error})", options.addr, options.port);
+            let message = format!("Cannot bind to {place} ({error})");
             Failure::new(Exit::Bind, message + ": name another address or port with -a and -p")
         })?;
         let address = listener.local_addr().map_err(Failure::failed)?;
@@ -130,6 +146,16 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
+
+    #[test]
+    fn address_of_a_logger_has_defaults() {
+        for (text, expected) in
+            [("logs", "logs:12000"), ("9", "127.0.0.1:9"), ("[::1]:9\r", "[::1]:9")]
+        {
+            assert_eq!(address(text).unwrap().to_string(), expected);
+        }
+        assert_eq!(address("tcp://logs:9"), Err(InvalidAddress));
+    }
 
     #[tokio::test]
     async fn lines_are_printed_with_their_sender_and_escaped() {

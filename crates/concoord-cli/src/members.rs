@@ -30,12 +30,12 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
-    /// Timeout of a change, in seconds
+    /// Timeout of a change
     #[arg(
         long,
         value_parser = seconds,
-        value_name = "SECONDS",
-        default_value = "60",
+        value_name = "DURATION",
+        default_value = "60s",
         global = true
     )]
     timeout: Duration,

@@ -5,28 +5,31 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use concoord::Bootstrap;
+use concoord_os::unpadded;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::HISTORY_BYTES_MIN;
 
 use super::exit::Failure;
+use super::units;
 
 /// How long a command may take to look up names.
 pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Parses a number of seconds: `10`, `0.5`.
+/// Parses a duration above 0. A number without a unit is seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().map_err(|_| "write a number of seconds, such as 10 or 0.5")?;
-    match Duration::try_from_secs_f64(seconds) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
-        Ok(_) | Err(_) => Err("write a number of seconds above 0".into()),
-    }
+    let duration = match unpadded(text).parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => units::duration(text),
+    };
+    duration.filter(|duration| !duration.is_zero()).ok_or_else(|| {
+        "write a duration above 0, such as 500ms, 10s or 1h30m, or a number of seconds".into()
+    })
 }
 
-/// Parses a size: `4096`, `128MiB`, `1.5 GB`.
+/// Parses a size. A number without a unit is bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let size = text.parse::<bytesize::ByteSize>();
-    size.map(|size| size.as_u64()).map_err(|_| "write a size, such as 128MiB or 2GB".into())
+    units::size(text).ok_or_else(|| "write a size, such as 128MiB or 2GB".into())
 }
 
 /// Parses the value of `--quota`, `--memory-quota` or `--events`.
@@ -44,7 +47,7 @@ pub(crate) fn history_limit(text: &str) -> Result<u64, String> {
 
 /// Parses the value of `--cache`: a size, or a number of objects as in `10 objects`.
 pub(crate) fn cache_limit(text: &str) -> Result<CacheLimit, String> {
-    match text.strip_suffix("objects").and_then(|count| count.trim().parse().ok()) {
+    match unpadded(text).strip_suffix("objects").and_then(|count| count.trim().parse().ok()) {
         Some(count) => Ok(CacheLimit::Objects(count)),
         None => size(text).map(CacheLimit::Bytes),
     }
@@ -78,19 +81,11 @@ mod tests {
         let addresses = |text| addresses(text, LOOK_UP_TIMEOUT);
         assert_eq!(addresses("127.0.0.1:14000, 127.0.0.1:14001").unwrap(), expected);
         assert_eq!(addresses("127.0.0.1,127.0.0.1:14001").unwrap(), expected);
-        for text in ["", "127.0.0.1:14000,", "127.0.0.1:99999", "no host:1"] {
+        for text in ["", ",", "127.0.0.1:99999", "no host:1"] {
             assert_eq!(addresses(text).unwrap_err().exit, Exit::Usage, "{text}");
         }
         let failure = addresses("name.invalid").unwrap_err();
         assert_eq!(failure.exit, Exit::Unreachable);
         assert!(failure.message.contains("name.invalid: "), "{}", failure.message);
-    }
-
-    #[test]
-    fn seconds_are_greater_than_zero() {
-        assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
-        for text in ["0", "-1", "NaN", "inf", "ten", ""] {
-            assert!(seconds(text).is_err(), "{text}");
-        }
     }
 }

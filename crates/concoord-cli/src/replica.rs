@@ -32,6 +32,8 @@ use super::cluster_options::{KeyOption, with_key};
 #[cfg(feature = "dns")]
 use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::listen_address::host_and_port;
+use super::logger;
 use super::output::{note, say};
 use super::parse::{cache_limit, history_limit, package_rule, quota, seconds};
 use super::python;
@@ -84,7 +86,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// Serve metrics to other hosts at this address, without authentication
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_parser = host_and_port, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
     /// The Python that hosts the classes; repeat the option before an upgrade to another Python
     #[arg(long)]
@@ -93,8 +95,8 @@ pub(crate) struct Options {
     /// the backup]
     #[arg(long, value_parser = package_rule(), value_name = "RULE")]
     packages: Option<PackageRule>,
-    /// How long a call of a Python object may take [default: 30]
-    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    /// How long a call of a Python object may take [default: 30s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     apply_timeout: Option<Duration>,
     /// The memory for Python objects that are not in use [default: 128MiB]
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
@@ -110,11 +112,11 @@ pub(crate) struct Options {
     /// memory]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     memory_quota: Option<u64>,
-    /// How long a client may be silent before its session expires [default: 10]
-    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    /// How long a client may be silent before its session expires [default: 10s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     session_timeout: Option<Duration>,
-    /// How long a replica may be silent before it is removed [default: 10; never with -w]
-    #[arg(long, value_parser = seconds, value_name = "SECONDS")]
+    /// How long a replica may be silent before it is removed [default: 10s; never with -w]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     dead_timeout: Option<Duration>,
     /// End when this parent process does; for `concoord dev`
     #[arg(long, hide = true)]
@@ -169,8 +171,9 @@ pub(crate) fn run(
     let listening = listener.local_addr().map_err(Failure::failed)?;
     let data_dir = data_folder(options, listening.port())?;
 
-    let _logging = logging::start(options.debug, options.logger.as_deref(), &address.to_string())
-        .map_err(Failure::usage)?;
+    let _logging =
+        logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
+            .map_err(Failure::usage)?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let known_class = match (options.objectname.first(), &backup) {
         (Some(class), _) => Some(class.clone()),
@@ -205,6 +208,13 @@ pub(crate) fn run(
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+/// Returns the address of `-l`. A replica serves without its logger, so an invalid one is no error.
+fn logger_address(options: &Options) -> Option<String> {
+    let address = logger::address(options.logger.as_deref()?);
+    let address = address.inspect_err(|advice| note(format!("Warning: -l is ignored: {advice}")));
+    address.ok().map(|address| address.to_string())
 }
 
 fn end_with_parent(parent: i32) -> Result<(), Failure> {

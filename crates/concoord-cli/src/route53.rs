@@ -47,7 +47,7 @@ pub(crate) struct DomainOptions {
     #[arg(long, value_name = "ID")]
     hosted_zone: Option<String>,
     /// How long to wait until all servers of Route 53 have a change; for `check`, for the records
-    #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "120")]
+    #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "120s")]
     timeout: Duration,
     /// Print JSON
     #[arg(long)]

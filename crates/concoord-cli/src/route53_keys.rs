@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, BufRead, Read};
 
+use concoord_os::{decode_text, unpadded};
 use concoord_route53::{KEY_ID, KeyFile, SECRET_KEY};
 
 use super::exit::Failure;
@@ -64,15 +65,16 @@ fn store(name: &str, value: &str, added: &str) -> Result<(), Failure> {
 
 /// Returns the value, or the first line of standard input if the value is `-`.
 fn value(given: &str, name: &str) -> Result<String, Failure> {
-    let mut line = String::new();
-    let text = if given == "-" {
-        let mut input = io::stdin().lock().take(BYTES_MAX as u64 + 2);
-        input.read_line(&mut line).map_err(Failure::failed)?;
-        line.as_str()
+    let mut line = Vec::new();
+    if given == "-" {
+        // UTF-16 takes twice the space.
+        let mut input = io::stdin().lock().take(4 * BYTES_MAX as u64);
+        input.read_until(b'\n', &mut line).map_err(Failure::failed)?;
     } else {
-        given
-    };
-    let text = text.trim();
+        line.extend(given.bytes());
+    }
+    let text = decode_text(&line);
+    let text = unpadded(&text);
     if text.is_empty()
         || text.len() > BYTES_MAX
         || !text.bytes().all(|byte| byte.is_ascii_graphic())

@@ -32,8 +32,8 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// How long to wait for each replica, in seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "2")]
+    /// How long to wait for each replica
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "2s")]
     timeout: Duration,
 }
 

@@ -50,7 +50,7 @@ pub(crate) struct Options {
     #[arg(long)]
     parent: i32,
     /// How long the command may take to end by itself
-    #[arg(long, value_parser = seconds)]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
     grace: Duration,
     /// The command
     #[arg(last = true, required = true)]

@@ -53,8 +53,8 @@ pub(crate) struct Options {
     /// Only show which classes, files and packages would change
     #[arg(long)]
     dry_run: bool,
-    /// Abort the upgrade if calls have waited for so many seconds
-    #[arg(long, value_parser = seconds, value_name = "SECONDS", default_value = "20")]
+    /// Abort the upgrade if calls have waited for so long
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]
     timeout: Duration,
     /// The Python whose version and packages the cluster is to use
     #[arg(long)]

@@ -19,10 +19,15 @@ TEXT = "\x1b[2J\r\x07\x7f\x9b\u202e\nFAKE"
 ESCAPED = r"\u{1b}[2J\r\u{7}\u{7f}\u{9b}\u{202e}\nFAKE"
 
 SOURCE = """
+import os, sys
+
 class Parrot:
     def echo(self, text): return text
     def fail(self, text): raise ValueError(text)
     def say(self, text): print(text, flush=True)
+    def crash(self, text):
+        print(text, file=sys.stderr, flush=True)
+        os._exit(3)
 """
 
 
@@ -72,6 +77,35 @@ def test_log_escapes_what_a_method_prints(parrot: Cluster) -> None:
     run("call", "say", json.dumps([TEXT]), "-b", parrot.address)
     until(lambda: "FAKE" in parrot.replicas[0].log)
     assert is_harmless(parrot.replicas[0].log)
+
+
+def test_last_output_of_a_worker_starts_no_line_of_the_log(parrot: Cluster) -> None:
+    run("call", "crash", json.dumps(["\0" + TEXT]), "-b", parrot.address)
+    until(lambda: "its last output" in parrot.replicas[0].log)
+    assert is_harmless(parrot.replicas[0].log)
+    assert "\nFAKE" not in parrot.replicas[0].log
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "{}",
+        "status --timeout {}",
+        "status --{}",
+        "status -b {}",
+        "call echo --class {} -b BOOT",
+        "objects list {} -b BOOT",
+        "objects exists Counter {} -b BOOT",
+        "objects show {} -b BOOT",
+        "objects history {} -b BOOT",
+        "jobs show {} {} -b BOOT",
+        "key revoke {} -b BOOT",
+    ],
+)
+def test_error_keeps_an_argument_in_its_line(parrot: Cluster, line: str) -> None:
+    _, errors = run(*(it.format(TEXT) for it in line.replace("BOOT", parrot.address).split()))
+    assert errors
+    assert "\nFAKE" not in errors
 
 
 @pytest.mark.parametrize("command", ["check", "object -o", "replica -a 127.0.0.1 -o"])

@@ -1,10 +1,13 @@
 //! The command line as scripts use it: exit codes, standard output and standard error.
 
+use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Output, Stdio};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Output, Stdio};
 
-use concoord_test::{ReservedPort, until};
+use concoord_test::{Need, ReservedPort, lacks, until};
 
 use crate::processes::{Host, bootstrap, concoord, write_fake_python};
 
@@ -289,4 +292,28 @@ fn replica_sends_its_log_to_a_logger() {
     BufReader::new(listener.accept().unwrap().0).read_line(&mut line).unwrap();
     let record: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(record["replica"], replica.address.to_string());
+}
+
+#[test]
+fn data_folder_of_another_user_is_refused_with_advice() {
+    if lacks(&[Need::Root]) {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let volume = folder.path().join("volume");
+    fs::create_dir(&volume).unwrap();
+    for path in [folder.path(), &volume] {
+        fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
+    }
+    // The other user may have no access to the folder of the program.
+    let program = folder.path().join("concoord");
+    let built = env!("CARGO_BIN_EXE_concoord");
+    assert!(Command::new("cp").arg(built).arg(&program).status().unwrap().success());
+    let mut replica = Command::new(program);
+    replica.uid(4242).gid(4242);
+    replica.args(["replica", "-o", COUNTER, "-a", "127.0.0.1", "--data-dir"]).arg(&volume);
+    let output = replica.arg("--key").arg(folder.path().join("keys")).output().unwrap();
+    let errors = text(output.stderr);
+    assert_eq!(output.status.code(), Some(10), "{errors}");
+    assert!(errors.contains(&format!("--data-dir {}/data", volume.display())), "{errors}");
 }

@@ -1,0 +1,129 @@
+//! Tests that walk all options of all commands, so that they also cover those that are added later.
+
+use std::any::TypeId;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use clap::{Arg, ArgMatches};
+use concoord_protocol::message::CacheLimit;
+
+use super::*;
+
+/// Returns each option that takes a value, with a name for messages.
+fn options() -> Vec<(String, Arg)> {
+    let mut program = Program::command();
+    program.build();
+    let (mut commands, mut options) = (vec![&program], Vec::new());
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands());
+        for option in command.get_arguments().filter(|it| it.get_action().takes_values()) {
+            options.push((format!("{} {option}", command.get_name()), option.clone()));
+        }
+    }
+    options
+}
+
+fn has_type<T: 'static>(option: &Arg) -> bool {
+    option.get_value_parser().type_id() == TypeId::of::<T>()
+}
+
+fn value_name(option: &Arg) -> &str {
+    option.get_value_names().map_or("", |names| names[0].as_str())
+}
+
+/// Returns whether the name or the help of an option contains one of these words.
+fn mentions(option: &Arg, words: &[&str]) -> bool {
+    let help = option.get_help().map(ToString::to_string).unwrap_or_default();
+    let text = format!("{option} {help}").to_lowercase();
+    text.split(|c: char| !c.is_alphabetic()).any(|word| words.contains(&word))
+}
+
+/// Runs only the parser of this option.
+fn parse(option: &Arg, text: &str) -> Result<ArgMatches, clap::Error> {
+    let value = Arg::new("value").value_parser(option.get_value_parser().clone());
+    clap::Command::new("test").arg(value).try_get_matches_from(["test", "--", text])
+}
+
+fn value<T: Clone + Send + Sync + 'static>(option: &Arg, text: &str) -> Option<T> {
+    parse(option, text).ok()?.try_remove_one("value").ok()?
+}
+
+#[test]
+fn each_duration_takes_units_and_a_plain_number_is_seconds() {
+    let is_duration = |option: &Arg| {
+        has_type::<Duration>(option)
+            || mentions(option, &["duration", "seconds", "ms", "timeout", "ttl", "interval"])
+    };
+    let durations: Vec<_> = options().into_iter().filter(|(_, it)| is_duration(it)).collect();
+    assert!(durations.len() > 30, "{}", durations.len());
+    for (name, option) in &durations {
+        assert_eq!(value_name(option), "DURATION", "{name}");
+        let seconds = |text| {
+            let whole = value::<u32>(option, text).map(f64::from);
+            whole.or_else(|| Some(value::<Duration>(option, text)?.as_secs_f64()))
+        };
+        for text in ["5400", "5400s", "90m", "1h30m", "1.5h", "5400000ms", " 5400\r"] {
+            assert_eq!(seconds(text), Some(5400.0), "{name} {text}");
+        }
+        let fraction = has_type::<Duration>(option).then_some(0.5);
+        assert_eq!([seconds("0.5"), seconds("5e-1"), seconds("500ms")], [fraction; 3], "{name}");
+        for text in ["0", "0s", "-1", "inf", "NaN", "", "1h30", "ten"] {
+            assert_eq!(seconds(text), None, "{name} {text}");
+        }
+    }
+}
+
+#[test]
+fn each_size_takes_units_and_a_plain_number_is_bytes() {
+    let is_size = |option: &Arg| mentions(option, &["size", "bytes", "kib", "mib", "gib"]);
+    let sizes: Vec<_> = options().into_iter().filter(|(_, it)| is_size(it)).collect();
+    assert!(sizes.len() > 6, "{}", sizes.len());
+    for (name, option) in &sizes {
+        assert_eq!(value_name(option), "SIZE", "{name}");
+        for (text, bytes) in [
+            ("134217728", 128 << 20),
+            ("128MiB", 128 << 20),
+            ("128Mi", 128 << 20),
+            ("1.5 GB\r", 1_500_000_000),
+        ] {
+            let is_right = value(option, text) == Some::<u64>(bytes)
+                || value(option, text) == Some(CacheLimit::Bytes(bytes));
+            assert!(is_right, "{name} {text}");
+        }
+        let error = parse(option, "1,5GB").unwrap_err().to_string();
+        assert!(error.contains("such as 128MiB"), "{name}: {error}");
+    }
+}
+
+#[test]
+fn each_address_to_listen_on_may_be_a_name() {
+    let is_address = |option: &Arg| {
+        has_type::<SocketAddr>(option) || has_type::<IpAddr>(option) || mentions(option, &["addr"])
+    };
+    let addresses: Vec<_> = options().into_iter().filter(|(_, it)| is_address(it)).collect();
+    assert!(addresses.len() > 3, "{}", addresses.len());
+    for (name, option) in &addresses {
+        let (accepted, refused): (&[_], &[_]) = if value_name(option) == "ADDRESS:PORT" {
+            let accepted = &[
+                ("localhost:8140", "127.0.0.1:8140"),
+                ("8140\r", "127.0.0.1:8140"),
+                (":8140", "0.0.0.0:8140"),
+                ("[::1]:8140", "[::1]:8140"),
+            ];
+            (accepted, &["localhost", "::1", "http://localhost:8140", "127.0.0.1:99999"])
+        } else {
+            (&[("localhost", "127.0.0.1"), ("::1", "::1"), ("[::1] ", "::1")], &["127.0.0.1:8140"])
+        };
+        for (text, expected) in accepted {
+            let address = value::<SocketAddr>(option, text);
+            let ip = address.map(|it| it.ip()).or_else(|| value(option, text));
+            let with_port = address.filter(|it| it.port() > 0).map(|it| it.to_string());
+            let found = with_port.or_else(|| Some(ip?.to_string()));
+            assert_eq!(found.as_deref(), Some(*expected), "{name} {text}");
+        }
+        for text in refused {
+            let error = parse(option, text).unwrap_err().to_string();
+            assert!(error.contains("such as"), "{name}: {error}");
+        }
+    }
+}
