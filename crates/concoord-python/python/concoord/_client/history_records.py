@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._block import refuse_in_block
 from concoord._concoord import OtherReplicas, history_page
+from concoord._duration import Duration, to_seconds
 from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -116,7 +117,7 @@ class History:
         self.complete_since = self.complete_until = None
         self._client = client.without_object()
         self._others = OtherReplicas(client)
-        self._selection = (*selection, _milliseconds(since), _milliseconds(until))
+        self._selection = (*selection, _milliseconds("since", since), _milliseconds("until", until))
         self._before: str | None = None
         self._after = START if after is None and follow else after
         self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
