@@ -6,6 +6,10 @@ from typing import Any
 from concoord import readonly
 
 
+class EmptyError(IndexError, ValueError):
+    """The tree has no values."""
+
+
 class BinaryTree:
     """A set of values that can be compared. Equal values may occur several times.
 
@@ -29,6 +33,8 @@ class BinaryTree:
         at = bisect_left(self.values, data)
         return self.values[at : at + 1] == [data]
 
+    __contains__ = find
+
     def delete(self, data: Any) -> bool:
         """Remove a value; return whether it existed."""
         found = self.find(data)
@@ -39,19 +45,31 @@ class BinaryTree:
     @readonly
     def get_min(self) -> Any:
         """Return the least value; raise IndexError if the tree is empty."""
-        return self.values[0]
+        return self._value(0)
 
     @readonly
     def get_max(self) -> Any:
         """Return the greatest value; raise IndexError if the tree is empty."""
-        return self.values[-1]
+        return self._value(-1)
 
     @readonly
     def get_size(self) -> int:
         """Return the number of values."""
         return len(self.values)
 
+    __len__ = get_size
+
+    @readonly
+    def get_values(self) -> list[Any]:
+        """Return the values in their order."""
+        return list(self.values)
+
     @readonly
     def get_depth(self) -> int:
         """Return the number of levels."""
         return len(self.values).bit_length()
+
+    def _value(self, at: int) -> Any:
+        if not self.values:
+            raise EmptyError("the tree is empty")
+        return self.values[at]

@@ -5,6 +5,10 @@ from typing import Any
 from concoord import readonly
 
 
+class NoSuchNodeError(KeyError, ValueError):
+    """The subdomain lacks the node."""
+
+
 class NameserverCoord:
     """The nodes of each subdomain, by type."""
 
@@ -17,10 +21,12 @@ class NameserverCoord:
         """Add a node. Add its subdomain if it does not exist."""
         nodes = self.nodes.setdefault(subdomain, {}).setdefault(nodetype, [])
         if node not in nodes:
-            nodes.append(node)
+            self.nodes[subdomain][nodetype] = [*nodes, node]
 
     def delnodefromsubdomain(self, subdomain: str, nodetype: object, node: object) -> None:
-        """Remove a node; raise KeyError or ValueError if it does not exist."""
+        """Remove a node; raise KeyError if it does not exist."""
+        if node not in self.nodes[subdomain][nodetype]:
+            raise NoSuchNodeError(node)
         self.nodes[subdomain][nodetype].remove(node)
 
     def updatesubdomain(self, subdomain: str, nodes: dict[Any, list[Any]]) -> None:

@@ -16,14 +16,23 @@ class Stack:
         """Put `item` on top."""
         self.items.append(item)
 
+    push = append
+
     def pop(self) -> Any:
         """Remove the item on top and return it; raise IndexError if there is none."""
         return self.items.pop()
 
     @readonly
+    def peek(self) -> Any:
+        """Return the item on top; raise IndexError if there is none."""
+        return self.items[-1]
+
+    @readonly
     def get_size(self) -> int:
         """Return the number of items."""
         return len(self.items)
+
+    __len__ = get_size
 
     @readonly
     def get_stack(self) -> list[Any]:

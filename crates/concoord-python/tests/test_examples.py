@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import concoord
+from concoord import aio
 from concoord.object.jobmanager import Job
 from concoord.proxy.meshmembership import MeshMembership
 from concoord.testing import Cluster
@@ -139,3 +141,46 @@ def test_wait_returns_when_a_group_is_complete_and_failed_nodes_are_removed(
         mesh.remove_group("web")
         with pytest.raises(KeyError):
             waiting.result(20)
+
+
+def test_methods_from_before_release_2_0_work(make: Callable[[str], Any]) -> None:
+    stack, tree, jobs, mesh = map(make, ["Stack", "BinaryTree", "JobManager", "MeshMembership"])
+    assert not stack
+    stack.push("a")
+    assert (stack.peek(), len(stack)) == ("a", 1)
+    with pytest.raises(ValueError, match="empty"):
+        tree.get_max()
+    tree.insert(2)
+    assert (tree.get_values(), len(tree), 2 in tree, 3 in tree) == ([2], 1, True, False)
+    assert [jobs.schedule(job) for job in ({"id": 1}, 2, 1)] == [True, True, False]
+    jobs.update(1, "at", 5)
+    assert (jobs.deschedule({"id": 2}), jobs.list_jobs()) == (True, [{"id": 1, "at": 5}])
+    assert (len(jobs), 1 in jobs, 2 in jobs) == (1, True, False)
+    assert (mesh.add_group("web", 1), mesh.add_group("web", 1)) == (True, False)
+    assert (mesh.wait("web", 0), mesh.wait("web", timeout=0.02)) == (False, False)
+    assert (mesh.approve_join("web", "a", 0), mesh.wait("web", 5)) == ((True, 1), True)
+    assert [mesh.leave("web", "a") for _ in range(2)] == [True, False]
+    assert (mesh.get_groups(), mesh.get_group_epoch("web")) == (["web"], 2)
+
+
+def test_ephemeral_node_leaves_with_its_session(cluster: Cluster) -> None:
+    with MeshMembership(cluster.address, name="ephemeral") as mesh:
+        mesh.add_group("web", 9)
+        with MeshMembership(cluster.address, name="ephemeral") as node:
+            for epoch, name in enumerate("ab"):
+                node.approve_join("web", name, epoch, ephemeral=True)
+            mesh.approve_join("web", "b", 0)
+        assert mesh.get_group_state("web") == (9, 3, ["b"])
+
+
+def test_examples_have_proxies_for_asyncio(cluster: Cluster) -> None:
+    async def use() -> None:
+        async with aio.Bank(cluster.address, name="aio") as bank:
+            assert (await bank.open(1), await bank.close(1)) == (True, True)
+        async with aio.BinaryTree(cluster.address, name="aio") as tree:
+            await tree.insert(1)
+            assert (await tree.__len__(), await tree.__contains__(2)) == (1, False)
+            with pytest.raises(TypeError, match="await"):
+                assert 2 in tree
+
+    asyncio.run(use())

@@ -20,15 +20,20 @@ from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
 from concoord._client.aio_classes import awaited_class, proxy_for
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.class_modules import READY_MADE, ready_made_proxy
+from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
 from concoord._client.pages import with_pages
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
 
 
 def __getattr__(name: str) -> Any:
-    """Create the proxy class of a built-in class at its first use."""
+    """Create the proxy of a built-in class, a ready-made one or an example at its first use."""
     if name in READY_MADE:
         return ready_made_proxy(__name__, name)
+    if name in EXAMPLES:
+        cls = example(name)
+        globals()[name] = proxy = with_awaited_operators(proxy_for(cls), cls)
+        return proxy
     interface = interface_by_name(name)
     holder = ConditionHolder if name == "Condition" else Holder
     base = base_class(roles_by_name(name), Proxy, holder)

@@ -1,0 +1,56 @@
+"""What the proxies of the examples in `concoord.object` have beyond those of other classes."""
+
+from __future__ import annotations
+
+import importlib
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from concoord.exception import NoSuchMethodError
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+EXAMPLES = ("Bank", "BinaryTree", "JobManager", "MeshMembership", "NameserverCoord", "Stack")
+
+
+def example(name: str) -> type:
+    """Return one of `EXAMPLES`."""
+    cls: type = getattr(importlib.import_module(f"concoord.object.{name.lower()}"), name)
+    return cls
+
+
+def with_truth(proxy: Any) -> None:
+    """Keep `if proxy:` working in a cluster that has stored the source of release 2.0."""
+
+    def has_items(self: Any) -> bool:
+        try:
+            return len(self) > 0
+        except NoSuchMethodError:
+            return True
+
+    proxy.__bool__ = has_items
+
+
+def with_awaited_operators(proxy: Any, cls: type) -> Any:
+    """Allow `await proxy.__len__()` and `await proxy.__contains__(x)`, if the class has them."""
+    if hasattr(cls, "__len__"):
+        proxy.__len__ = lambda self: _Operator(self, "__len__")
+    if cls.__name__ == "BinaryTree":
+        proxy.__contains__ = lambda self, data: _Operator(self, "__contains__", data)
+    if cls.__name__ == "JobManager":
+        proxy.__contains__ = lambda self, job: _Operator(self, "__contains__", job)
+    return proxy
+
+
+class _Operator:
+    """A call that is made when it is awaited. With a coroutine, `in` would always be true."""
+
+    def __init__(self, proxy: Any, *call: Any) -> None:
+        self._proxy, self._call = proxy, call
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return (yield from self._proxy._call(*self._call).__await__())  # noqa: SLF001 - our proxy
+
+    def __bool__(self) -> NoReturn:
+        message = f"Python can't await this operator: write `await proxy.{self._call[0]}(...)`"
+        raise TypeError(message)
