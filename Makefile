@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -10,6 +10,7 @@ help:
 	@echo 'make test-slow                  long tests under faults, a state of 1 GiB, a new class; the simulation finds planted bugs'
 	@echo 'make test-upgrade               mix this release and a next one under load'
 	@echo 'make test-from-2.0              move a cluster under load from release 2.0 to this checkout and back'
+	@echo 'make test-from-b9b70ff          move a data folder from before release 2.0 to this checkout'
 	@echo 'make test-jobs                  10,000 jobs while workers and leaders fail, as root'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
@@ -47,7 +48,10 @@ test-upgrade:
 test-from-2.0:
 	@scripts/test-from-2.0
 
-test-long: test-slow test-upgrade test-from-2.0 test-portable test-jobs sim torture
+test-from-b9b70ff:
+	@scripts/test-from-b9b70ff
+
+test-long: test-slow test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-jobs sim torture
 
 test-slow:
 	@scripts/packages

@@ -30,7 +30,7 @@ from typing import Any, Generic, overload
 from typing_extensions import Never
 
 from concoord._client.aio import Holder, Proxy, Watch
-from concoord._client.aio_classes import proxy_for
+from concoord._client.aio_classes import AnyProxy, proxy_for
 from concoord._duration import Duration
 from concoord.aio.jobs import Jobs as Jobs
 from concoord.aio.ratelimiter import RateLimiter as RateLimiter
@@ -38,6 +38,13 @@ from concoord.aio.schedule import Schedule as Schedule
 from concoord.object import _D, _K, _T, _V
 
 __all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
+
+Bank: type[AnyProxy]
+BinaryTree: type[AnyProxy]
+JobManager: type[AnyProxy]
+MeshMembership: type[AnyProxy]
+NameserverCoord: type[AnyProxy]
+Stack: type[AnyProxy]
 "#;
 
 /// Methods that a proxy for asyncio lacks, since Python can't await them, or has from its base.

@@ -65,6 +65,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     };
     let backup =
         snapshot::check(file.try_clone(), &source, &options.cluster.credentials()?.path())?;
+    if !backup.classes_without_code.is_empty() {
+        let text = format!("{source} has format 1 and no code: restore it, and export the cluster");
+        return Err(Failure::failed(text));
+    }
     let objects = SavedObjects::of(&backup.snapshot, &backup.metadata.class)
         .map_err(|it| failed(it.into()))?;
     let class = match options.class.as_deref() {

@@ -1,8 +1,8 @@
-//! `concoord rebuild`: moves the content of a damaged data folder to a folder inside it.
+//! `concoord rebuild`: moves the content of a data folder to a folder inside it.
 
 use std::path::PathBuf;
 
-use concoord_server::storage::set_aside;
+use concoord_server::storage::{Aside, set_aside};
 
 use super::exit::{EXIT_CODES, Failure};
 use super::output;
@@ -13,13 +13,20 @@ pub(crate) struct Options {
     /// The data folder of a stopped replica
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// The data is sound, and another host restores a backup: name the folder replaced-N
+    #[arg(long)]
+    for_restore: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let aside = set_aside(&options.data_dir).map_err(Failure::failed)?;
+    let (why, advice) = if options.for_restore {
+        (Aside::Replaced, "Once the restored replica runs, start this one with -b and its address")
+    } else {
+        (Aside::Damaged, "Start the replica again with -b and the address of another member")
+    };
+    let aside = set_aside(&options.data_dir, why).map_err(Failure::failed)?;
     output::say(format!(
-        "The content of {} is now in {}. Start the replica again with -b and the address of \
-         another member, to fetch the state from there.",
+        "The content of {} is now in {}. {advice}, to fetch the state from there.",
         options.data_dir.display(),
         aside.display()
     ));

@@ -2,11 +2,12 @@
 
 use std::cell::Cell;
 use std::env;
+use std::ffi::OsString;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
@@ -17,14 +18,15 @@ use concoord_protocol::address::Address;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::ChosenQuotas;
-use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
-use concoord_server::node::config::{Backup, ObjectSpec, ReplicaConfig, WorkerSpec};
+use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig, WorkerSpec};
 use concoord_server::observe::logging;
 use concoord_server::storage::{is_unlocked, stored_class};
+use concoord_server::{RunError, format1};
 use rustix::process::{Pid, Signal, getppid};
 use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::address_options::AddressOptions;
@@ -39,6 +41,7 @@ use super::parse::{cache_limit, history_limit, package_rule, quota, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
+use super::snapshot::restored_folder::{FolderOptions, report_restored};
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,6 +51,9 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Similarity of two names, between 0 and 1, above which one is probably meant to be the other.
 const SIMILARITY_MIN: f64 = 0.85;
+
+/// How long a fence command may take: enough to switch a host off.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for the test connection to a member, and for looking up its name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -130,16 +136,27 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "cache", "session_timeout", "dead_timeout",
-            "peer_death", "quota", "memory_quota", "history"
+            "peer_death", "fence_cmd", "quota", "memory_quota", "history"
         ]
     )]
     witness: bool,
     /// What proves, in a cluster of two replicas, that the other one is dead [default: process]
     #[arg(long, value_enum, value_name = "PROOF")]
     peer_death: Option<PeerDeath>,
+    /// Shell command that ends the other one of two replicas for certain, once it is silent
+    #[arg(long, value_name = "COMMAND", value_parser = fence_command)]
+    fence_cmd: Option<OsString>,
+    /// How long that command may take [default: 30s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "fence_cmd")]
+    fence_timeout: Option<Duration>,
     #[cfg(feature = "dns")]
     #[command(flatten)]
     dns: DnsOptions,
+}
+
+/// An empty command, as from a variable that is not set, would succeed and end nothing.
+fn fence_command(text: &str) -> Result<OsString, &'static str> {
+    if text.trim().is_empty() { Err("the command is empty") } else { Ok(text.into()) }
 }
 
 /// What proves that a peer is dead.
@@ -157,8 +174,10 @@ enum PeerDeath {
 pub(crate) fn run(
     options: &Options,
     installed: Option<PathBuf>,
-    backup: Option<Backup>,
+    restore: Option<(Backup, FolderOptions)>,
 ) -> Result<(), Failure> {
+    let (backup, folder_options) = restore.unzip();
+    let folder_options = folder_options.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
     let boot_text = options.boot.clone();
@@ -170,6 +189,9 @@ pub(crate) fn run(
     let (listener, address) = options.address.listen(boot.as_ref())?;
     let listening = listener.local_addr().map_err(Failure::failed)?;
     let data_dir = data_folder(options, listening.port())?;
+    if let (Some(folder), None) = (&data_dir, &backup) {
+        refuse_format1(options, folder, &address)?;
+    }
 
     let _logging =
         logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
@@ -188,6 +210,7 @@ pub(crate) fn run(
     config.key_file = key_file;
     #[cfg(feature = "dns")]
     options.dns.configure(&mut config, listening)?;
+    folder_options.prepare(&config)?;
     // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
     // member, and would then create no cluster.
     let is_new = config
@@ -204,7 +227,7 @@ pub(crate) fn run(
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
-        let serving = serve(listener, config, boot, may_create);
+        let serving = serve(listener, config, boot, may_create, folder_options.no_serve);
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
@@ -215,6 +238,15 @@ fn logger_address(options: &Options) -> Option<String> {
     let address = logger::address(options.logger.as_deref()?);
     let address = address.inspect_err(|advice| note(format!("Warning: -l is ignored: {advice}")));
     address.ok().map(|address| address.to_string())
+}
+
+/// Refuses data of format 1, also in the folder that `-w` meant at that time.
+fn refuse_format1(options: &Options, folder: &Path, address: &Address) -> Result<(), Failure> {
+    let is_new_default = options.data_dir.is_none() && stored_class(folder).is_none();
+    let old = address.as_ip().filter(|_| is_new_default);
+    let old = old.map(|it| PathBuf::from(format!("concoord-{}-{}", it.ip(), it.port())));
+    let refused = old.as_deref().into_iter().chain([folder]).try_for_each(format1::refuse_folder);
+    refused.map_err(|error| Failure::new(Exit::Storage, error.to_string()))
 }
 
 fn end_with_parent(parent: i32) -> Result<(), Failure> {
@@ -298,12 +330,13 @@ pub(crate) fn check_spelling(class: &str) -> Result<(), Failure> {
 }
 
 /// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
-/// `-b`, this replica would create a cluster.
+/// `-b`, this replica would create a cluster. `only_starts`: it ends instead of serving.
 async fn serve(
     listener: tokio::net::TcpListener,
     config: ReplicaConfig,
     boot: Option<String>,
     may_create: bool,
+    only_starts: bool,
 ) -> Result<(), Failure> {
     let address = config.advertise.clone();
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
@@ -314,8 +347,12 @@ async fn serve(
             _ = terminate.recv() => {}
         }
     };
+    let started = Notify::new();
     let stop = async {
-        signalled().await;
+        tokio::select! {
+            () = signalled() => {}
+            () = started.notified() => return,
+        }
         tokio::task::spawn_local(async move {
             signalled().await;
             // 128 plus SIGINT, as shells return it.
@@ -326,7 +363,11 @@ async fn serve(
     let is_witness = config.object.witness;
     let on_serving = || {
         is_serving.set(true);
-        report_serving(&address, is_witness);
+        if only_starts {
+            started.notify_one();
+        } else {
+            report_serving(&address, is_witness);
+        }
     };
     let running = concoord_server::run(listener, config, on_serving, stop);
     // The address in `-b` may be wrong, so print regularly why the replica still waits.
@@ -338,6 +379,9 @@ async fn serve(
     match ended {
         Ok(reason) => {
             tracing::info!("{reason}");
+            if only_starts {
+                return report_restored(is_serving.get());
+            }
             Ok(())
         }
         Err(error) => Err(failure(&error)),
@@ -438,6 +482,8 @@ fn configure(
         config.join(boot);
     }
     config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
+    let timeout = options.fence_timeout.unwrap_or(FENCE_TIMEOUT);
+    config.fence = options.fence_cmd.clone().map(|command| FenceSpec { command, timeout });
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
     config
 }

@@ -1,6 +1,7 @@
 //! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
 
 pub(crate) mod backup_io;
+pub(crate) mod restored_folder;
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -19,6 +20,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value as Json, json};
 
 use self::backup_io::{BackupOutput, open_input};
+use self::restored_folder::FolderOptions;
 use super::cluster_options::{ClusterOptions, KeyOption};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{fields, note, note_result, say_result};
@@ -71,6 +73,8 @@ pub(crate) struct Restore {
     #[arg(long, requires = "objectname")]
     by_position: bool,
     #[command(flatten)]
+    folder: FolderOptions,
+    #[command(flatten)]
     options: Box<replica::Options>,
 }
 
@@ -88,9 +92,10 @@ pub(crate) struct Show {
 pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
     match command {
         Command::Save(options) => save(options),
-        Command::Restore(Restore { file, trust, by_position, options }) => {
+        Command::Restore(Restore { file, trust, by_position, folder, options }) => {
             let key_file = options.key.credentials().path();
-            let BackupFile { metadata, snapshot, tables, signer, .. } = read(file, &key_file)?;
+            let BackupFile { metadata, snapshot, tables, signer, classes_without_code, .. } =
+                read(file, &key_file)?;
             if signer.is_none() && !trust {
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
@@ -102,7 +107,8 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             }
             let fields =
                 if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
-            replica::run(options, installed, Some(Backup { metadata, snapshot, tables, fields }))
+            let backup = Backup { metadata, snapshot, tables, fields, classes_without_code };
+            replica::run(options, installed, Some((backup, *folder)))
         }
         Command::Show(Show { file, key, json }) => {
             let BackupFile { metadata, snapshot, content_bytes, signer, .. } =

@@ -162,6 +162,7 @@ impl Replica {
                     self.handle_death(id);
                 }
             }
+            Event::Fenced(result) => self.handle_fenced(result),
             Event::Unreached(address, refused) => {
                 membership.connection_failed(&address, refused, base.now(), actions);
                 for id in base.connection_failed(&address, refused, actions) {

@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod durations;
 mod exit;
+mod format1;
 mod gather;
 mod history_page;
 mod interface;
@@ -37,6 +38,8 @@ mod _concoord {
     use super::client::Client;
     #[pymodule_export]
     use super::exit::{before_fork, close_all};
+    #[pymodule_export]
+    use super::format1::convert_old_object;
     #[pymodule_export]
     use super::gather::Gather;
     #[pymodule_export]

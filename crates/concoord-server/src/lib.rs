@@ -72,6 +72,8 @@ mod task;
 #[doc(hidden)]
 pub mod date;
 #[doc(hidden)]
+pub mod format1;
+#[doc(hidden)]
 pub mod hosting;
 #[doc(hidden)]
 pub mod net;

@@ -5,6 +5,7 @@ mod default_quotas;
 #[cfg(feature = "dns")]
 pub(crate) mod dns_publishers;
 pub(crate) mod driver;
+pub(crate) mod fence_command;
 pub(crate) mod inbox;
 #[cfg(not(feature = "dns"))]
 pub(crate) mod no_dns;

@@ -46,8 +46,8 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
+pub use self::data_folder::{Aside, FolderOwner, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder, Identity};
-pub use self::data_folder::{FolderOwner, is_unlocked};
 pub(crate) use self::data_folder::{delete_history, was_rebuilt};
 use self::discard::delete_discarded;
 pub(crate) use self::file_io::free_bytes;
@@ -103,6 +103,7 @@ impl Storage {
     ) -> Result<(Self, Option<Recovered>), StorageError> {
         #[cfg(feature = "failpoints")]
         set_up_fail_points();
+        crate::format1::refuse_folder(folder)?;
         let folder = Arc::new(DataFolder::open(folder)?);
         let mut identity = folder.identify(&owner)?;
         folder.resume_discard(identity.used)?;
@@ -228,16 +229,16 @@ impl Storage {
     }
 }
 
-/// Moves the content of a damaged data folder to a new folder inside it, and returns that folder.
+/// Moves the content of a data folder to a new folder inside it, and returns that folder.
 /// The replica then starts as a new one.
 ///
 /// # Errors
 /// If the data folder does not exist, is in use, or contains files that no replica writes.
-pub fn set_aside(folder: &Path) -> Result<PathBuf, StorageError> {
+pub fn set_aside(folder: &Path, why: Aside) -> Result<PathBuf, StorageError> {
     if !folder.is_dir() {
         return Err(StorageError::new(folder, " can't be used: there is no such folder"));
     }
-    DataFolder::open(folder)?.set_aside()
+    DataFolder::open(folder)?.set_aside(why)
 }
 
 impl Threads {

@@ -93,7 +93,8 @@ fn receive(stream: File) -> io::Result<File> {
     let (mut start, mut copy) = (Vec::new(), tempfile::tempfile()?);
     stream.read_to_end(&mut start)?;
     copy.write_all(&start)?;
-    if let Ok(size) = snapshot_file::read_size(&mut start.as_slice()) {
+    let size = snapshot_file::read_size(&mut start.as_slice()).ok();
+    if let Some(size) = size.or_else(|| concoord_server::format1::size(&start)) {
         // One more byte shows whether the stream is too long.
         let limit = size.saturating_add(Signature::BYTES + 1);
         stream.set_limit(limit.saturating_sub(start.len() as u64));

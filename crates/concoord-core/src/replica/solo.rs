@@ -3,7 +3,7 @@
 //! With two voters every commit needs both, so the log can't remove a dead one. The other voter
 //! continues alone if
 //!
-//! 1. the dead one is proven dead ([`Liveness`](crate::replica::base::Liveness)),
+//! 1. the dead one is proven dead ([`Liveness`](crate::replica::base::Liveness)), or was just fenced,
 //! 2. this replica has all committed entries: it is no witness, and its log has no unapplied entry
 //!    that promotes a learner or removes this replica,
 //! 3. the dead one, if it is durable, has persisted the present view. Otherwise it might restart
@@ -24,6 +24,8 @@
 //! - `two_voters_proof.txt`: one of two voters continues alone
 //! - `two_voters_no_proof.txt`: without proof it does not
 
+mod fencing;
+
 use concoord_protocol::message::AdminResponse;
 use concoord_protocol::view::{Cause, Member, Role, View};
 use tracing::Level;
@@ -36,15 +38,16 @@ use crate::replica::readiness::text;
 
 impl Replica {
     pub(super) fn go_solo_if_proven(&mut self) {
-        if let Some(Member { address, .. }) = self.proven_dead_voter() {
+        if let Some(Member { id, address, .. }) = self.dispensable_voter()
+            && self.base.liveness.is_dead(*id)
+        {
             let text = format!("the replica at {address} is dead; this one continues alone");
             self.go_solo(Cause::Proven, text);
         }
     }
 
-    /// Returns the only other voter, if it is proven dead and this replica has all committed
-    /// entries.
-    fn proven_dead_voter(&self) -> Option<&Member> {
+    /// Returns the only other voter, if this replica may continue alone once that one is dead.
+    fn dispensable_voter(&self) -> Option<&Member> {
         let facts = self.base.facts();
         let view = facts.view();
         // With more voters the log can remove the dead one.
@@ -53,7 +56,7 @@ impl Replica {
         if others.next().is_some() || view.role(facts.id()) != Some(Role::Voter) {
             return None;
         }
-        if !facts.liveness.is_dead(other.id) || facts.consensus.is_going_solo() {
+        if facts.consensus.is_going_solo() {
             return None;
         }
         // A durable replica may come back with the right objects.

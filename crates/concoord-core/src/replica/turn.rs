@@ -16,6 +16,8 @@ impl Replica {
         if self.base.clock.advance(now, wall_ms, self.base.config().election_timeout) {
             // Disk and worker were not slow during the pause.
             self.health.reset(self.base.now());
+            let now = self.base.now();
+            self.base.liveness.end_fence(now);
             if self.base.consensus.is_leader() {
                 // The members may have sent messages that this process could not receive.
                 self.reset_liveness();

@@ -78,6 +78,59 @@ fn survivor_continues_alone_if_refused_connections_prove_death() {
     }
 }
 
+/// Separates two durable members, and returns the first that fences. The other one waits longer.
+fn begin_fence_in_partition(seed: u64) -> (World, usize, usize) {
+    let mut world = World::new(seed);
+    (world.same_host, world.durable) = (false, true);
+    cluster(&mut world, 2);
+    check_calls(&mut world);
+    world.run_for(SECOND);
+    let (first, other) = if world.id(0) < world.id(1) { (0, 1) } else { (1, 0) };
+    world.partition(0, 1);
+    for tenths in 1..100 {
+        world.run_for(SECOND / 10);
+        if world.begin_fence(first) {
+            assert!(tenths > 20, "it waits for the dead timeout");
+            return (world, first, other);
+        }
+    }
+    panic!("it does not fence: {}", world.dump());
+}
+
+#[test]
+fn fenced_member_loses_no_call_and_fences_nobody_after_its_restart() {
+    for seed in 0..4 {
+        let (mut world, first, other) = begin_fence_in_partition(seed);
+        world.crash(other, End::Killed);
+        world.end_fence(first, Ok(()));
+        world.start(other, vec![]);
+        world.run_for(10 * SECOND);
+        assert_eq!((world.recovery_epoch(first), world.recovery_epoch(other)), (1, 0));
+        assert!(!world.begin_fence(other));
+        world.heal();
+        recover_and_check(&mut world);
+    }
+}
+
+#[test]
+fn fence_proves_nothing_after_a_failure_a_pause_or_a_sign_of_life() {
+    for case in ["failure", "pause", "restart"] {
+        let (mut world, first, other) = begin_fence_in_partition(1);
+        if case == "pause" {
+            world.pause(first, 2 * SECOND);
+        } else if case == "restart" {
+            world.crash(other, End::Killed);
+            world.start(other, vec![]);
+            world.heal();
+        }
+        world.run_for(3 * SECOND);
+        world.end_fence(first, if case == "failure" { Err("it failed".into()) } else { Ok(()) });
+        world.run_for(SECOND);
+        assert_eq!(world.recovery_epoch(first), 0, "{case}");
+        assert!(!world.begin_fence(first), "{case}: the next attempt waits for the timeout");
+    }
+}
+
 /// Refusals for less than a second prove nothing: the service may be restarting or a route may be
 /// changing.
 #[test]

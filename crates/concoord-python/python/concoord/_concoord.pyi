@@ -367,6 +367,9 @@ def builtin_interface(class_: str, /) -> _Interface:
 def builtin_roles(class_: str, /) -> tuple[list[tuple[str, str]], list[str], list[tuple[str, str]]]:
     """Return the fields of `Roles` for a built-in class."""
 
+def convert_old_object(class_: str, state: bytes, /) -> bytes:
+    """Convert the state that a built-in object has in a backup of format 1."""
+
 def run(arguments: list[str], python: str, /) -> int:
     """Run the command line. Return its exit code."""
 

@@ -104,6 +104,8 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
 pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result<(), BackupError> {
     object.class.clone_from(&backup.metadata.class);
     let named = &mut object.worker.classes;
+    named.retain(|class| !backup.classes_without_code.contains(class));
+    named.splice(..0, backup.classes_without_code.iter().cloned());
     if !named.is_empty() {
         let saved = backup.snapshot.summary()?;
         named.retain(|class| !saved.code.has(class) && !saved.renamed.contains_key(class));
@@ -115,7 +117,7 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
 /// Returns the snapshot of a backup, with its tables in the store. Migrates the objects first if `-o`
 /// adds classes or has other code than the backup, or if `--packages` changes the rule.
 pub(crate) async fn migrate_backup(
-    Backup { mut snapshot, tables, fields, .. }: Backup,
+    Backup { mut snapshot, tables, fields, classes_without_code, .. }: Backup,
     object: &ObjectSpec,
     local: &Code,
     store: &SharedStore,
@@ -147,7 +149,12 @@ pub(crate) async fn migrate_backup(
         }
         content @ (Content::Nothing | Content::Block(_)) => {
             let block = content.block().cloned().unwrap_or_default();
-            version1::migrate_block(block, &saved, &migration, fields, object, store).await?
+            match version1::migrate_block(block, &saved, &migration, fields, object, store).await {
+                Err(BackupError::Migration(error)) if !classes_without_code.is_empty() => {
+                    return Err(BackupError::WithoutCode(error));
+                }
+                migrated => migrated?,
+            }
         }
     };
     Ok(snapshot)

@@ -18,6 +18,7 @@ use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::ChosenQuotas;
 
+pub use crate::node::fence_command::FenceSpec;
 use crate::storage::BackupTables;
 
 /// Interval between two ticks, by which the replica measures time.
@@ -81,6 +82,8 @@ pub struct ReplicaConfig {
     /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
     /// firewall or proxy may refuse connections in its place.
     pub refused_is_dead: bool,
+    /// How to end the other one of two voters if it is silent.
+    pub fence: Option<FenceSpec>,
     /// Whether to hide the identity of this process from peers. Then they can't watch its end, as
     /// if it ran on another host.
     pub hides_process: bool,
@@ -132,6 +135,8 @@ pub struct Backup {
     pub tables: Option<BackupTables>,
     /// How a migration to other code reads the state.
     pub fields: FieldMatching,
+    /// See [`BackupFile::classes_without_code`](crate::storage::BackupFile::classes_without_code).
+    pub classes_without_code: Vec<String>,
 }
 
 /// How new code finds the values of the fields of its data classes in a backup.
@@ -219,6 +224,7 @@ impl ReplicaConfig {
             quotas: ChosenQuotas::default(),
             learner: false,
             refused_is_dead: false,
+            fence: None,
             hides_process: false,
             #[cfg(feature = "dns")]
             dns: None,

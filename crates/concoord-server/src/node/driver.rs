@@ -140,6 +140,7 @@ struct Driver {
     test_clock: TestClock,
     _acceptor: Task,
     _name_lookup: Option<Task>,
+    _fencing: Option<Task>,
 }
 
 impl Driver {

@@ -195,7 +195,7 @@ impl NodeConfig {
 
 fn read_backup(file: &Path, key_file: &Path) -> Result<Backup, NodeError> {
     let opened = File::open(file).map_err(BackupFileError::Unreadable);
-    let BackupFile { metadata, snapshot, tables, signer, .. } = opened
+    let BackupFile { metadata, snapshot, tables, signer, classes_without_code, .. } = opened
         .and_then(|opened| BackupFile::read(opened, key_file))
         .map_err(|error| NodeError::Backup(format!("{} {error}", file.display())))?;
     if signer.is_none() {
@@ -205,7 +205,7 @@ fn read_backup(file: &Path, key_file: &Path) -> Result<Backup, NodeError> {
             file.display()
         )));
     }
-    Ok(Backup { metadata, snapshot, tables, fields: FieldMatching::ByName })
+    Ok(Backup { metadata, snapshot, tables, fields: FieldMatching::ByName, classes_without_code })
 }
 
 fn invalid(error: impl ToString) -> NodeError {

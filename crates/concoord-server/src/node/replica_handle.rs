@@ -13,6 +13,7 @@ use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::QuotaStatus;
+use concoord_protocol::view::Member;
 use jiff::Timestamp;
 
 use crate::date::timestamp;
@@ -38,6 +39,10 @@ impl ReplicaHandle {
         // The next turn returns the actions that the greeting causes.
         self.inbox.wake();
         self.replica.borrow_mut().answer_peer_hello(hello)
+    }
+
+    pub(crate) fn begin_fence(&self) -> Option<Member> {
+        self.replica.borrow_mut().begin_fence()
     }
 
     pub(crate) fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {

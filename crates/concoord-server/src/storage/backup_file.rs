@@ -12,6 +12,8 @@ use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::version::Version;
 use concoord_store::{Import, Store, View};
 
+use crate::format1;
+
 /// Maximum bytes of one read.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -29,6 +31,8 @@ pub struct BackupFile {
     /// The id of the key that has signed the backup, if the key file contains it. Without one, the
     /// backup may be forged, and can run code.
     pub signer: Option<String>,
+    /// The hosted classes of a backup of format 1. Their code must come from the files of this host.
+    pub classes_without_code: Vec<String>,
 }
 
 /// The file of a backup.
@@ -91,6 +95,11 @@ impl BackupFile {
         key_file: &Path,
     ) -> Result<Self, BackupFileError> {
         let bytes = opened.seek(SeekFrom::End(0))?;
+        opened.rewind()?;
+        if format1::is_backup(&mut opened) {
+            opened.rewind()?;
+            return format1::read(&mut opened).map_err(|error| flaw(error, bytes));
+        }
         let signature = Signature::read(&mut opened)?;
         let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
         let reader = BufReader::with_capacity(BUFFER_BYTES, (&mut opened).take(bytes));
@@ -110,17 +119,7 @@ impl BackupFile {
             }
             Ok(())
         });
-        let (metadata, mut snapshot) = read.map_err(|error| {
-            BackupFileError::Flawed(match error {
-                SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    format!("it is incomplete: it ends at byte {bytes}")
-                }
-                // The file differs already in its first bytes, which are the same in all backups.
-                SnapshotError::Damaged(0..=16) => "it is not a backup".into(),
-                SnapshotError::Damaged(at) => format!("it is damaged before byte {at}"),
-                error @ (SnapshotError::Io(_) | SnapshotError::Newer(_)) => error.to_string(),
-            })
-        })?;
+        let (metadata, mut snapshot) = read.map_err(|error| flaw(error, bytes))?;
         if signer.is_some() && !signature.is_some_and(|signature| signed.is_genuine(&signature)) {
             return Err(BackupFileError::Changed);
         }
@@ -135,6 +134,20 @@ impl BackupFile {
             content_bytes,
             tables,
             signer: signer.map(|key| key.public().id()),
+            classes_without_code: Vec::new(),
         })
     }
+}
+
+/// Describes why a backup of this size can't be read.
+fn flaw(error: SnapshotError, bytes: u64) -> BackupFileError {
+    BackupFileError::Flawed(match error {
+        SnapshotError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            format!("it is incomplete: it ends at byte {bytes}")
+        }
+        // The file differs already in its first bytes, which are the same in all backups.
+        SnapshotError::Damaged(0..=16) => "it is not a backup".into(),
+        SnapshotError::Damaged(at) => format!("it is damaged before byte {at}"),
+        error @ (SnapshotError::Io(_) | SnapshotError::Newer(_)) => error.to_string(),
+    })
 }

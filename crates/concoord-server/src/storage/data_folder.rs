@@ -32,8 +32,9 @@ const SNAPSHOT: &str = "snapshot-";
 const STORE: &str = "store-";
 /// Prefix of the folder of the history. Each identity has its own, since it may be of another cluster.
 const HISTORY: &str = "history-";
-/// Prefix of the folders that [`DataFolder::set_aside`] creates.
+/// Prefixes of the folders that [`DataFolder::set_aside`] creates.
 const DAMAGED: &str = "damaged-";
+const REPLACED: &str = "replaced-";
 /// The folder with the state of a discarded replica. See `discard.rs`.
 pub(super) const DISCARDED: &str = "discarded";
 /// The name of [`DISCARDED`] until all files have been moved to it.
@@ -45,7 +46,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// Returns whether `concoord rebuild` has set aside an earlier content of that folder.
 pub(crate) fn was_rebuilt(folder: &Path) -> bool {
-    DataFolder::content_of(folder).is_ok_and(|content| content.last_damaged > 0)
+    DataFolder::content_of(folder).is_ok_and(|content| content.last_aside > 0)
 }
 
 /// Deletes the folder of a history. It may not exist. The replica continues after an error.
@@ -60,6 +61,15 @@ pub(crate) fn delete_history(folder: &Path) {
 /// Returns whether the folder has a lock file that no running replica has locked.
 pub fn is_unlocked(folder: &Path) -> bool {
     File::open(folder.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
+}
+
+/// Why the content of a data folder is set aside.
+#[derive(Clone, Copy, Debug)]
+pub enum Aside {
+    /// The replica can't use it.
+    Damaged,
+    /// A cluster from a backup takes its place.
+    Replaced,
 }
 
 /// The replica that a data folder belongs to.
@@ -98,8 +108,8 @@ pub(super) struct Content {
     pub(super) histories: Vec<PathBuf>,
     /// Unfinished files of an earlier process.
     temporary: Vec<PathBuf>,
-    /// The greatest number of a `damaged-N` folder.
-    last_damaged: u64,
+    /// The greatest number of a folder `damaged-N` or `replaced-N`.
+    last_aside: u64,
 }
 
 /// The content of the file `identity`: the replica that the folder belongs to.
@@ -299,12 +309,16 @@ impl DataFolder {
         StorageError::io(&self.path, error)
     }
 
-    /// Moves all files of a replica to a new folder `damaged-N`, and returns its path.
+    /// Moves all files of a replica to a new folder inside this one, and returns its path.
     ///
     /// The identity is moved first. After a crash, the remaining files are not taken for a replica.
-    pub(super) fn set_aside(&self) -> Result<PathBuf, StorageError> {
+    pub(super) fn set_aside(&self, why: Aside) -> Result<PathBuf, StorageError> {
+        let prefix = match why {
+            Aside::Damaged => DAMAGED,
+            Aside::Replaced => REPLACED,
+        };
         let content = self.content()?;
-        let aside = self.path.join(format!("{DAMAGED}{}", content.last_damaged + 1));
+        let aside = self.path.join(format!("{prefix}{}", content.last_aside + 1));
         self.move_files(&content, &aside).map_err(|error| self.failed(error))?;
         Ok(aside)
     }
@@ -368,8 +382,8 @@ impl Content {
             self.segments.push(number);
         } else if let Some(index) = number(name, SNAPSHOT) {
             self.snapshots.push(index);
-        } else if let Some(number) = number(name, DAMAGED) {
-            self.last_damaged = self.last_damaged.max(number);
+        } else if let Some(number) = number(name, DAMAGED).or_else(|| number(name, REPLACED)) {
+            self.last_aside = self.last_aside.max(number);
         } else if is_store(name) {
             self.stores.push(folder.join(name));
         } else if name.strip_prefix(HISTORY).is_some_and(is_folder_number) {

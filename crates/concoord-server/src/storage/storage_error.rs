@@ -11,7 +11,7 @@ pub struct StorageError(pub(super) String);
 
 impl StorageError {
     /// `text` follows the path of the file or folder: ` is in use` or `: a file is missing`.
-    pub(super) fn new(path: &Path, text: impl Display) -> Self {
+    pub(crate) fn new(path: &Path, text: impl Display) -> Self {
         Self(format!("{}{text}", path.display()))
     }
 

@@ -42,6 +42,10 @@ pub(crate) struct Liveness {
     refusals: BTreeMap<ReplicaId, Refusals>,
     /// Members that are proven dead by refused connections.
     refused: BTreeSet<ReplicaId>,
+    /// The member for which the fence command runs, as long as it has shown no sign of life.
+    fencing: Option<ReplicaId>,
+    /// When the last fence command, or the last pause of this replica, has ended.
+    fence_ended: Duration,
     /// When this replica last had contact with a leader.
     last_leader_contact: Duration,
 }
@@ -60,6 +64,24 @@ impl Liveness {
         // It runs, so refused connections prove nothing any more.
         self.refusals.remove(&id);
         self.refused.remove(&id);
+        self.fencing.take_if(|fenced| *fenced == id);
+    }
+
+    /// Begins to fence that member, if it has been silent for this time since the last attempt.
+    pub(crate) fn begin_fence(&mut self, id: ReplicaId, now: Duration, silence: Duration) -> bool {
+        let is_due = self.fencing.is_none()
+            && self.fence_ended + silence < now
+            && !self.heard_within(id, now, silence);
+        if is_due {
+            self.fencing = Some(id);
+        }
+        is_due
+    }
+
+    /// Ends an attempt. Returns its member, unless that has shown a sign of life.
+    pub(crate) const fn end_fence(&mut self, now: Duration) -> Option<ReplicaId> {
+        self.fence_ended = now;
+        self.fencing.take()
     }
 
     pub(crate) fn heard_within(&self, id: ReplicaId, now: Duration, silence: Duration) -> bool {
@@ -109,6 +131,7 @@ impl Liveness {
         if self.announced.len() >= 4 * MEMBERS_MAX {
             self.announced.retain(|id, _| view.member(*id).is_some());
         }
+        self.fencing.take_if(|fenced| *fenced == peer.id);
         self.announced.insert(peer.id, peer);
     }
 

@@ -189,6 +189,15 @@ impl World {
         self.up().iter().any(|node| self.process(*node, self.nodes[*node].incarnation) == *wanted)
     }
 
+    /// Asks the replica whether to run its fence command, as the server does.
+    pub(crate) fn begin_fence(&mut self, node: usize) -> bool {
+        !self.is_paused(node) && self.nodes[node].replica.as_mut().unwrap().begin_fence().is_some()
+    }
+
+    pub(crate) fn end_fence(&mut self, node: usize, result: Result<(), String>) {
+        self.step_replica(node, Event::Fenced(result));
+    }
+
     pub(crate) fn pause(&mut self, node: usize, time: Time) {
         self.nodes[node].paused_until = self.now + time;
     }

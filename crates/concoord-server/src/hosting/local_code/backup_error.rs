@@ -21,6 +21,11 @@ pub(crate) enum BackupError {
          if no dataclass, named tuple or enum has changed, use --by-position."
     )]
     OwnCode(LoadError),
+    #[error(
+        "the backup can't be restored: {0}\nIt has format 1, and so no code. Use the files and the \
+         options -o of the replicas that have written it."
+    )]
+    WithoutCode(LoadError),
 }
 
 /// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.

@@ -24,6 +24,7 @@ use crate::node::config::{
     Backup, DISK_TIMEOUT, ELECTION_TIMEOUT, GREETING, HEARTBEAT, ReplicaConfig, TICK,
 };
 use crate::node::default_quotas::default_quotas;
+use crate::node::fence_command::fence_when_needed;
 use crate::node::inbox::Inbox;
 use crate::node::process_watch::{ProcessWatch, own_process};
 use crate::node::replica_handle::ReplicaHandle;
@@ -52,8 +53,8 @@ impl Driver {
         let is_first = disk.0.is_none();
         let recovered = disk.open(config)?;
         if recovered.is_some() && backup.is_some() {
-            let text = "the data folder holds a replica already: name an empty one with \
-                        --data-dir, or start that replica with `concoord replica`";
+            let text = "the data folder holds a replica already: add --replace, name an empty one \
+                        with --data-dir, or start that replica with `concoord replica`";
             return Err(RunError::Stopped(text.into()));
         }
         let history = disk.start_history(config)?;
@@ -83,6 +84,8 @@ impl Driver {
             HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
         let (clients, peers, acceptor) =
             endpoint.attach(&handle, &inbox, &metrics, &store.shared, readers)?;
+        let fence = |spec| Task::spawn(fence_when_needed(spec, handle.clone(), inbox.clone()));
+        let fencing = config.fence.clone().map(fence);
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
         Ok(Self {
@@ -109,6 +112,7 @@ impl Driver {
             test_clock: TestClock::from_environment(),
             _acceptor: acceptor,
             _name_lookup: lookup,
+            _fencing: fencing,
         })
     }
 }

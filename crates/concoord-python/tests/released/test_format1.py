@@ -1,0 +1,135 @@
+"""This build restores what commit b9b70ff has written. `b9b70ff/contents.py` lists the objects."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import shutil
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+from replicas import HERE, THIS_BUILD, Replicas
+
+import concoord
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+OLD = HERE / "b9b70ff"
+RESTORE = ("snapshot", "restore", "backup", "--trust")
+
+
+@pytest.fixture
+def replicas(tmp_path, monkeypatch) -> Iterator[Replicas]:
+    shutil.copytree(OLD, tmp_path, dirs_exist_ok=True)
+    monkeypatch.syspath_prepend(OLD)
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
+    with Replicas(tmp_path) as replicas:
+        replicas.boot = replicas.addresses[0]
+        yield replicas
+
+
+def check_contents(replicas: Replicas) -> None:
+    """Start the restored replica, and compare all values. Then let the old sessions end."""
+    archive, contents = map(importlib.import_module, ("archive", "contents"))
+    replicas.start([0], THIS_BUILD, "--session-timeout", "600")
+    with concoord.Session(replicas.boot) as session:
+        for name, (_, calls) in contents.OBJECTS.items():
+            call = contents.proxy(name, session=session)._client.call
+            for method, *arguments, result in calls:
+                assert repr(call(method, *arguments)) == repr(result), (name, method)
+        [error] = contents.proxy("Queue", "errors", session=session).get()
+        assert repr(error) == "ValueError('outer', KeyError(1))"
+        assert concoord.proxy_for(archive.Packed)(session=session, name="old").show() == ["word"]
+        for name, title in ("", "default"), ("old", "named"):
+            shown = concoord.proxy_for(archive.Archive)(session=session, name=name).show()
+            assert shown == ([(title, contents.DAY)], [title], False, "<DSemaphore count=3>", 0)
+        # The vote in the backup and this one are a majority.
+        mesh = contents.proxy("MeshMembership", session=session)
+        assert mesh.notify_failure("web", 3, "c") == (True, 4)
+    replicas.stop(0)
+
+    replicas.start([0], THIS_BUILD, "--session-timeout", "1")
+    with concoord.Session(replicas.boot) as session:
+        # The backup has fewer than 1,000 steps, and so smaller fencing tokens.
+        assert contents.proxy("Lock", session=session).acquire(timeout=30) > 1000
+        first = concoord.proxy_for(archive.Archive)(session=session)
+        assert first.enter()
+        mesh = contents.proxy("MeshMembership", session=session)
+        replicas.until(lambda: mesh.get_group_members("web") == ["a"])
+    (replicas.folder / "clock.new").write_text(str(2 * 86400 * 1000))
+    (replicas.folder / "clock.new").rename(replicas.folder / "clock")
+    replicas.until(
+        lambda: replicas.run("call", "show", "-b", replicas.boot).strip("])\n")[-1] == "1"
+    )
+
+
+def restore(replicas: Replicas, *options: str) -> None:
+    process = replicas.launch(0, *THIS_BUILD, *RESTORE, "--no-serve", *options)
+    assert "is restored" in replicas.line_of(process)
+    assert process.wait() == 0
+
+
+def test_backup_arrives_whole(replicas):
+    restore(replicas)
+    check_contents(replicas)
+
+
+def test_damaged_backups_are_refused(replicas):
+    whole = (OLD / "backup").read_bytes()
+    assert b"archive.Archive" in subprocess.check_output(
+        [*THIS_BUILD, "snapshot", "show", "-"], input=whole
+    )
+    for damaged, flaw in [
+        (whole[:-1], "it is incomplete"),
+        (whole + b"\0", "it is damaged"),
+        (whole[:900] + bytes([whole[900] ^ 1]) + whole[901:], "it is damaged"),
+        (whole[:12] + b"\xff" * 4 + whole[16:], "it is damaged"),
+    ]:
+        (replicas.folder / "backup").write_bytes(damaged)
+        assert flaw in replicas.attempt(*RESTORE).stderr
+
+
+def test_restore_needs_trust_and_the_classes(replicas):
+    assert "use --trust" in replicas.attempt(*RESTORE[:-1]).stderr
+    assert "restore it, and export" in replicas.attempt("export", "--backup", "backup").stderr
+    (replicas.folder / "archive.py").unlink()
+    assert replicas.launch(0, *THIS_BUILD, *RESTORE).wait() != 0
+    assert "no module named 'archive'" in replicas.log(0)
+
+
+def test_old_default_folder_is_not_passed_over(replicas):
+    host, port = replicas.boot.split(":")
+    (folder := replicas.folder / f"concoord-{host}-{port}").mkdir()
+    (folder / "identity").write_text("ConCoord data folder, format 1\n")
+    replicas.environment["XDG_STATE_HOME"] = str(replicas.folder)
+    refused = replicas.attempt("replica", "-w", "-a", host, "-p", port, "-oarchive.Archive")
+    assert (refused.returncode, "has format 1" in refused.stderr) == (10, True)
+
+
+@pytest.mark.long
+@pytest.mark.skipif("CONCOORD_B9B70FF" not in os.environ, reason="`make test-from-b9b70ff` runs it")
+def test_data_folder_moves_by_the_way_that_its_error_names(replicas):
+    python = f"{os.environ['CONCOORD_B9B70FF']}/bin/python"
+    old, (host, port) = (python, "-m", "concoord"), replicas.boot.split(":")
+    place = ["-a", host, "-p", port, "--data-dir", "0", "--session-timeout", "600"]
+    command = [*old, "replica", *place, *importlib.import_module("contents").CLASSES]
+
+    def run_old(*words: str) -> None:
+        replicas.processes[0] = replicas.spawn("old", *command)
+        replicas.line_of(replicas.processes[0])
+        replicas.run(*words, program=[python])
+        replicas.stop(0)
+
+    run_old("contents.py", replicas.boot, "first")
+    files = {file: file.read_bytes() for file in (replicas.folder / "0").iterdir()}
+    refused = replicas.attempt("replica", *place)
+    assert refused.returncode == 10
+    assert "`concoord snapshot restore FILE --trust --replace --data-dir 0`" in refused.stderr
+    assert files == {file: file.read_bytes() for file in (replicas.folder / "0").iterdir()}
+
+    run_old("-m", "concoord", "snapshot", "save", "backup", "-b", replicas.boot)
+    restore(replicas, "--replace")
+    assert (replicas.folder / "0/replaced-1/identity").exists()
+    check_contents(replicas)
