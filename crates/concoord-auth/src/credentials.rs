@@ -33,7 +33,8 @@ impl Credentials {
     #[must_use]
     pub fn find(given: Option<&Path>) -> Self {
         let variable = env::var_os(KEY_FILE_VARIABLE).map(|path| intended_path(path.as_ref()));
-        match given.map(intended_path).or(variable.filter(|path| !path.as_os_str().is_empty())) {
+        let variable = variable.filter(|path| !path.as_os_str().is_empty());
+        match given.map(intended_path).or(variable) {
             // The file is read again later, when the process may have another current folder.
             Some(path) => Self::Named(absolute(&path).unwrap_or(path)),
             None => Self::Default,

@@ -252,8 +252,9 @@ impl Session {
     pub fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
         let guarding = new_call.guard.as_ref().map(|guard| &guard.object);
         let names = guarding.into_iter().chain([&new_call.object]);
-        let mut names = names.flat_map(|it| [&it.class, &it.name]).chain(&self.class);
-        if let Err(error) = names.try_for_each(|name| check_name(name)) {
+        let names = names.flat_map(|it| [&it.class, &it.name]);
+        let checked = names.chain(&self.class).try_for_each(|name| check_name(name));
+        if let Err(error) = checked {
             return self.done.push_back((ticket, Err(error)));
         }
         if new_call.method == EVENTS {
