@@ -92,7 +92,8 @@ fn attributes(class: &str, state: &[u8]) -> Result<Value> {
             named([("values", Value::List(values.iter().map(|(it, _)| it.value()).collect()))])
         }
         "NameserverCoord" => {
-            let (domain, all): (String, Vec<(String, Table<Table<()>>)>) = decoded(state)?;
+            type NodesByType = Table<Table<()>>;
+            let (domain, all): (String, Vec<(String, NodesByType)>) = decoded(state)?;
             let nodes = all.into_iter().map(|(name, it)| (Value::Str(name), it.dict(Table::keys)));
             named([("domain", Value::Str(domain)), ("nodes", Value::Map(nodes.collect()))])
         }

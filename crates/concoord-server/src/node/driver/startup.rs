@@ -34,6 +34,9 @@ use crate::observe::metrics::Metrics;
 use crate::storage::{StoreThread, stored_class, was_rebuilt};
 use crate::task::Task;
 
+const FOLDER_IN_USE: &str = "the data folder holds a replica already: add --replace, name an empty \
+                             one with --data-dir, or start that replica with `concoord replica`";
+
 impl Driver {
     pub(super) async fn start(
         endpoint: &Endpoint,
@@ -53,9 +56,7 @@ impl Driver {
         let is_first = disk.0.is_none();
         let recovered = disk.open(config)?;
         if recovered.is_some() && backup.is_some() {
-            let text = "the data folder holds a replica already: add --replace, name an empty one \
-                        with --data-dir, or start that replica with `concoord replica`";
-            return Err(RunError::Stopped(text.into()));
+            return Err(RunError::Stopped(FOLDER_IN_USE.into()));
         }
         let history = disk.start_history(config)?;
         let store = disk.start_store(history.as_deref(), &inbox)?;

@@ -197,10 +197,7 @@ fn folder_is_used_by_one_process_at_a_time() {
         )
     );
     assert!(
-        set_aside(folder.path(), super::Aside::Damaged)
-            .unwrap_err()
-            .to_string()
-            .contains("is in use")
+        set_aside(folder.path(), Aside::Damaged).unwrap_err().to_string().contains("is in use")
     );
     drop(storage);
     open(folder.path());
@@ -264,7 +261,7 @@ fn damaged_folder_is_refused_and_can_be_rebuilt() {
     assert_eq!(refusal(folder.path()), format!("{flaw}. {ADVICE}"));
     let before = names(folder.path());
 
-    let aside = set_aside(folder.path(), super::Aside::Damaged).unwrap();
+    let aside = set_aside(folder.path(), Aside::Damaged).unwrap();
     assert_eq!(aside, folder.path().join("damaged-1"));
     let moved: Vec<_> = before.into_iter().filter(|name| name != "lock").collect();
     assert_eq!(names(&aside), moved);
@@ -272,10 +269,7 @@ fn damaged_folder_is_refused_and_can_be_rebuilt() {
     assert_eq!(recovered, None);
     assert_ne!(storage.replica(), replica);
     drop(storage);
-    assert_eq!(
-        set_aside(folder.path(), super::Aside::Damaged).unwrap(),
-        folder.path().join("damaged-2")
-    );
+    assert_eq!(set_aside(folder.path(), Aside::Damaged).unwrap(), folder.path().join("damaged-2"));
 }
 
 /// Position of the mark after the batches of [`used`].
