@@ -9,10 +9,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import datetime
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -25,6 +27,8 @@ from browser import check_phone, console, panel, rows
 from dev import CONCOORD, Dev
 from playwright.sync_api import expect
 
+from concoord import aio
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -32,7 +36,7 @@ if TYPE_CHECKING:
 
 OBJECTS = int(os.environ.get("CONSOLE_OBJECTS", "1000000"))
 PROGRAM = os.environ.get("CONSOLE_PROGRAM")
-BATCH = 1000
+TASKS = 256
 
 OWNERS = ["Ada Novak", "Bo Lindgren", "Chen Wei", "Dara Okafor", "Emil Roth", "Fay Ito", "Gil Sosa"]
 
@@ -85,12 +89,19 @@ def screenshot(page: Page, name: str) -> None:
         page.screenshot(path=Path(folder) / f"{name}.png", animations="disabled")
 
 
-def fill(dev: Dev) -> None:
+async def fill(dev: Dev, account_class: type) -> None:
+    accounts = aio.proxy_for(account_class)
+    first = accounts(f"{dev.bootstrap}?key={dev.key_file}")
     # The account without a name exists already.
-    for start in range(1, OBJECTS, BATCH):
-        numbers = range(start, min(start + BATCH, OBJECTS))
-        accounts = [[name_of(it), OWNERS[it % len(OWNERS)], it * 7919 % 5000] for it in numbers]
-        assert dev.ask("POST", "call/Branch/open_accounts", [accounts]) is None
+    numbers = iter(range(1, OBJECTS))
+
+    async def open_accounts() -> None:
+        for number in numbers:
+            account = accounts(name=name_of(number), session=first)
+            await account.open(OWNERS[number % len(OWNERS)], number * 7919 % 5000)
+
+    await asyncio.gather(*(open_accounts() for _ in range(TASKS)))
+    await first.close()
 
 
 @pytest.mark.long
@@ -102,7 +113,7 @@ def test_one_of_a_million_objects_is_found_and_its_page_tells_who_changed_it(
     program = [str(Path(PROGRAM).resolve())] if PROGRAM else CONCOORD
     with Dev(tmp_path, "bank.Account", "bank.Branch", program=program) as dev:
         started = time.monotonic()
-        fill(dev)
+        asyncio.run(fill(dev, runpy.run_path(tmp_path / "bank.py", run_name="bank")["Account"]))
         print(f"\n{OBJECTS:,} objects were created in {time.monotonic() - started:.0f} s")
 
         number = OBJECTS * 7 // 10 + 42
