@@ -163,6 +163,18 @@ def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
     assert len(set(keys)) == 2
 
 
+def test_argument_that_no_longer_fits_its_class_is_the_error_of_the_job(jobs, monkeypatch):
+    handle = jobs.task(max_attempts=1)(lambda job, orders: orders[0].item).start([Order(item="a")])
+    renamed = pydantic.create_model("Order", __module__=__name__, article=(str, ...))
+    monkeypatch.setitem(globals(), "Order", renamed)
+    with jobs.worker():
+        with pytest.raises(JobFailedError, match=r"fits the class \S*Order.*Order\(item='a'\)"):
+            handle.result(30)
+        monkeypatch.undo()
+        assert handle.retry()
+        assert handle.result(30) == "a"
+
+
 def raise_(error):
     raise error
 

@@ -84,6 +84,17 @@ def test_stand_in_has_the_attributes_and_equality_of_the_original() -> None:
     assert "booking" not in sys.modules
 
 
+@pytest.mark.usefixtures("without_booking")
+def test_stand_in_names_its_class_for_a_missing_attribute(monkeypatch: pytest.MonkeyPatch) -> None:
+    seat = decode(encode(SEAT))
+    for each in seat, seat.place:
+        with pytest.raises(AttributeError, match=rf"'x': .* for {each.__concoord_class__}, bec"):
+            _ = each.x
+    monkeypatch.setattr(standin, "is_old_worker", lambda: True)
+    with pytest.raises(AttributeError, match=r"^'Record' object has no attribute 'x'$"):
+        _ = seat.x
+
+
 def test_stand_in_becomes_an_instance_if_the_class_is_imported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

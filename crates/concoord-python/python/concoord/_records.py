@@ -13,6 +13,8 @@ so does a worker of cluster version 1.
 from __future__ import annotations
 
 import builtins
+import contextlib
+import contextvars
 import dataclasses
 import datetime
 import decimal
@@ -34,7 +36,7 @@ from concoord.exception import RemoteError
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Iterator
 
     from concoord._models import Attributes, Values
 
@@ -52,6 +54,18 @@ _STANDARD = {("queue", "Empty"), ("queue", "Full"), ("threading", "BrokenBarrier
 """Exceptions of the standard library that built-in objects raise."""
 
 _modules: Container[str] | None = None
+
+_misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
+
+
+@contextlib.contextmanager
+def misfits() -> Iterator[list[Record | Row]]:
+    """Collect the stand-ins that a block creates although their class is imported."""
+    before = _misfits.set([])
+    try:
+        yield _misfits.get()
+    finally:
+        _misfits.reset(before)
 
 
 def find_only_in(modules: Container[str]) -> None:
@@ -124,9 +138,11 @@ def deserialize(
     if instance is not None:
         return instance
     origin = Origin(kind, hashable, ordered, module, name)
-    if kind == NAMED_TUPLE:
-        return Row(origin, dict(fields))
-    return Record(origin, dict(fields), dict(others))
+    named = dict(fields)
+    stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, dict(others))
+    if cls is not None:
+        _misfits.get([]).append(stand_in)
+    return stand_in
 
 
 def check_argument(value: Any) -> None:

@@ -13,6 +13,8 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._host.version import is_old_worker
+
 if TYPE_CHECKING:
     from typing_extensions import Self
 
@@ -54,6 +56,12 @@ class Record:
     def __concoord_class__(self) -> str:
         """The name of the original class, as in `"booking.Seat"`."""
         return f"{self.__concoord_origin__.module}.{self.__concoord_origin__.name}"
+
+    if not TYPE_CHECKING:  # a checker would accept any attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Raise an error that names the original class."""
+            raise _no_attribute(self, name)
 
     def __eq__(self, other: object) -> bool:
         """Compare the fields with those of another instance of the same class."""
@@ -120,8 +128,7 @@ class Row(tuple[Any, ...]):
         """Return a value by its name."""
         if name in vars(self).get("_fields", ()):
             return self[self._fields.index(name)]
-        message = f"{type(self).__name__!r} object has no attribute {name!r}"
-        raise AttributeError(message)
+        raise _no_attribute(self, name)
 
     def __repr__(self) -> str:
         """Return the same text as the original class would."""
@@ -131,6 +138,18 @@ class Row(tuple[Any, ...]):
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the stand-in with the name of the original class."""
         return Row, (self.__concoord_origin__, self._asdict())
+
+
+def _no_attribute(stand_in: Record | Row, name: str) -> AttributeError:
+    message = f"{type(stand_in).__name__!r} object has no attribute {name!r}"
+    # Python asks for special names before the origin is set. Release 2.0 has the short text.
+    if not name.startswith("__") and not is_old_worker():
+        fields = stand_in._fields if isinstance(stand_in, Row) else stand_in.__concoord_names__
+        message += (
+            f": it stands in for {stand_in.__concoord_class__}, because this program has not "
+            f"imported that class, or the class no longer fits the fields ({', '.join(fields)})"
+        )
+    return AttributeError(message)
 
 
 @dataclasses.dataclass(frozen=True)

@@ -23,7 +23,7 @@ import traceback
 from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
+from concoord import _records, _traceback
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._concoord import decode
@@ -153,9 +153,22 @@ class Worker:
             work.cancel()
 
 
+def _decoded(arguments: bytes) -> Any:
+    """Return the arguments of a task. Another attempt may find a worker whose classes fit them."""
+    with _records.misfits() as misfits:
+        decoded = decode(arguments)
+    if misfits:
+        message = (
+            f"an argument of the job no longer fits the class {misfits[0].__concoord_class__}. "
+            f"Let the class accept what was stored, and retry the job: {misfits[0]!r:.300}"
+        )
+        raise TypeError(message)
+    return decoded
+
+
 def _call_task(task: BaseTask, job: BaseJob, arguments: bytes) -> Outcome:
     try:
-        args, kwargs = decode(arguments)
+        args, kwargs = _decoded(arguments)
         return encoded_result("the result", task.function(job, *args, **kwargs))
     except BaseException as error:
         return error
@@ -163,7 +176,7 @@ def _call_task(task: BaseTask, job: BaseJob, arguments: bytes) -> Outcome:
 
 async def _await_task(task: BaseTask, job: BaseJob, arguments: bytes) -> Outcome:
     try:
-        args, kwargs = decode(arguments)
+        args, kwargs = _decoded(arguments)
         return encoded_result("the result", await task.function(job, *args, **kwargs))
     except KeyboardInterrupt:
         raise
