@@ -245,6 +245,8 @@ def test_job_that_cant_be_started_is_reported_and_tried_again(cluster, jobs, sch
         ({"args": [bytes(1 << 20)]}, "may take 1 MiB"),
         ({"priority": 1.5}, "priority must be an int"),
         ({"task": "report"}, "task must be a function with the decorator"),
+        ({"queue": "other"}, "given by its name"),
+        ({"task": "", "queue": "other"}, "the name of a task"),
         ({"task": None}, "give task, too"),
         ({"every": None}, "give either every or cron"),
     ],
@@ -254,6 +256,13 @@ def test_mistake_is_reported_when_the_rule_is_set(jobs, schedule, arguments, mes
     with pytest.raises((TypeError, ValueError), match=message):
         schedule.set_rule(**rule)
     assert schedule.rule() is None
+
+
+def test_task_can_be_given_by_its_name(jobs, schedule):
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+    stored = schedule._call("status")["task"]
+    schedule.set_rule(every=HOUR, task="report", queue=jobs._client.name, args=["ada"], per_key=2)
+    assert schedule._call("status")["task"] == {**stored, "per_key": 2}
 
 
 def test_rule_with_a_task_needs_the_right_to_call_its_queue(cluster, jobs, schedule, tmp_path):

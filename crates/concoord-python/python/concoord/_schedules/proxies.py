@@ -32,19 +32,25 @@ class BaseSchedule(Generic[Nothing]):
         timezone: str = "UTC",
         catch_up: CatchUp = True,
         replace: bool = True,
-        task: BaseTask | None = None,
+        task: BaseTask | str | None = None,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
         priority: int = 0,
         key: str | None = None,
+        queue: str | None = None,
+        per_key: int | None = None,
     ) -> Nothing:
         """Set the rule, as the constructor does. Due times that have come still get their runs.
 
         With a `task` of `Jobs`, the cluster itself starts one job for each due time, as
         `task.start(*args, **kwargs, priority=priority, key=key)` would. No proxy needs to be open.
+        The name of a task needs `queue`, and takes `per_key`.
         """
         rule = StoredRule.required(every, cron, timezone, catch_up=catch_up)
-        job = stored_task(self._calls.client.name, task, args, kwargs, priority=priority, key=key)
+        name = self._calls.client.name
+        job = stored_task(
+            name, task, args, kwargs, queue=queue, per_key=per_key, priority=priority, key=key
+        )
         return self._calls.end(self._calls.set_rule(rule, job, replace=replace))
 
     def pause(self) -> Nothing:

@@ -141,14 +141,19 @@ def wait_seconds(name: str, duration: Duration) -> float:
 
 def stored_task(
     name: str,
-    task: BaseTask | None,
+    task: BaseTask | str | None,
     args: Sequence[Any],
     kwargs: Mapping[str, Any] | None,
     *,
+    queue: str | None,
+    per_key: int | None,
     priority: int,
     key: str | None,
 ) -> dict[str, Any] | None:
     """Check the job that the schedule with this name is to start. Return what it stores."""
+    if not isinstance(task, str) and (queue, per_key) != (None, None):
+        message = "queue and per_key belong to a task that is given by its name"
+        raise ValueError(message)
     if task is None:
         if args or kwargs or priority or key is not None:
             message = "args, kwargs, priority and key belong to a job: give task, too"
@@ -156,16 +161,26 @@ def stored_task(
         return None
     # Other schedules need none of these.
     from concoord._jobs.tasks import BaseTask
+    from concoord.object.jobs import COUNT_MAX
     from concoord.object.storedjob import PRIORITY_MAX, check_name, check_number
 
-    if not isinstance(task, BaseTask):
-        message = f"task must be a function with the decorator task of a Jobs, not {task!r:.200}"
-        raise TypeError(message)
     if not isinstance(args, list | tuple):
         message = f"args must be a list or a tuple, not {type(args).__name__}"
         raise TypeError(message)
     # Report each mistake now, and not at the first due time.
-    inspect.signature(task.function).bind(None, *args, **kwargs or {})
+    if isinstance(task, BaseTask):
+        inspect.signature(task.function).bind(None, *args, **kwargs or {})
+        task, queue, per_key = task.name, task.queue, task.per_key
+    elif not isinstance(task, str) or not isinstance(queue, str):
+        message = (
+            "task must be a function with the decorator task of a Jobs, or a name together with "
+            f"queue, not {task!r:.200}"
+        )
+        raise TypeError(message)
+    per_key = 1 if per_key is None else per_key
+    check_name("the name of a task", task)
+    check_name("the name of a queue", queue or "default")
+    check_number("per_key", per_key, 1, COUNT_MAX)
     check_name("the id of a job, which has the name of its schedule,", job_id(name, 1))
     check_number("priority", priority, -PRIORITY_MAX, PRIORITY_MAX)
     if key is not None:
@@ -174,8 +189,8 @@ def stored_task(
     if len(encoded) > ARGUMENTS_BYTES_MAX:
         message = f"the arguments of a rule may take 1 MiB, not {len(encoded):,} bytes"
         raise ValueError(message)
-    job = {"task": task.name, "encoded": encoded, "priority": priority}
-    return {"queue": task.queue, **job, "key": key, "per_key": task.per_key}
+    job = {"task": task, "encoded": encoded, "priority": priority}
+    return {"queue": queue, **job, "key": key, "per_key": per_key}
 
 
 @dataclasses.dataclass(frozen=True)
