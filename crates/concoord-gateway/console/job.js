@@ -42,13 +42,14 @@ export function jobPage({ queue = "", id = "" }, signal) {
     const code = (text) => text !== null && element("code", {}, text);
     const all = facts({
       Task: link(address("jobs", { queue, task: job.task }), job.task),
+      "Waits for": job.waits_for,
       Arguments: code(job.arguments),
       Result: code(job.result),
       "Last error": job.error && element("code.bad", {}, job.error),
       Created: [relative(job.created), muted(" at ", moment(job.created))],
       Next: job.due && [STATES[job.state].due, " ", relative(job.due), muted(" at ", moment(job.due))],
       Priority: job.priority,
-      Key: job.key,
+      Key: job.key && [job.key, muted(` (per_key=${job.per_key})`)],
       Signals: job.signals.join(", "),
     });
     summary.show(element("div.padded", {}, all));

@@ -155,6 +155,7 @@ def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
         assert "in flaky" in jobs.show(dead["id"])["attempts"][1]["traceback"]
         assert handle.retry()
         assert handle.result(30) == 3
+        assert [it["error"] for it in jobs.find("done")["jobs"]] == [None]
         assert (calls, len(keys), len(set(keys))) == ([1], 3, 1)
         # A new job with the same id has other keys.
         assert handle.delete()
@@ -345,6 +346,22 @@ def test_unknown_task_waits_for_a_worker_that_knows_it(cluster, jobs):
         newer.task(name="new")(lambda job, number: number)
         with newer.worker():
             assert handle.result(30) == 2
+
+
+def test_ready_job_says_what_it_waits_for(jobs):
+    def waits_for(name):
+        return jobs.show(name)["waits_for"]
+
+    for name, key in ("ab", "bob"), ("a", "bob"), ("c", None):
+        jobs.start("task", id=name, key=key)
+    assert waits_for("a") == "a slot of the key 'bob', held by 'ab'"
+    assert waits_for("ab") == waits_for("c") == "a worker: no idle one has the task 'task'"
+    is_released = threading.Event()
+    jobs.task(name="task", concurrency=1)(lambda job: is_released.wait())
+    with jobs.worker():
+        until(lambda: waits_for("c") == "the limit of the task 'task': concurrency=1")
+        assert (waits_for("ab"), jobs.show("ab")["per_key"]) == (None, 1)
+        is_released.set()
 
 
 def test_transaction_starts_all_of_its_jobs_or_none(jobs):

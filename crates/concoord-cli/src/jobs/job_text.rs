@@ -40,11 +40,11 @@ pub(super) fn list(jobs: &[Json]) -> String {
 /// Returns the fields of a job, its steps, its attempts, and the traceback of its last failure.
 pub(super) fn job(job: &Json) -> String {
     let keys =
-        ["id", "queue", "task", "state", "arguments", "priority", "key", "attempt", "worker"];
+        ["id", "queue", "task", "state", "arguments", "priority", "key", "per_key", "attempt"];
     let texts = keys.map(|key| (key, cell(&job[key])));
     let times = ["created", "changed", "due"].map(|key| (key, time(&job[key], utc)));
     let signals = items(&job["signals"]).iter().map(|name| ("signal", cell(name)));
-    let outcome = ["result", "error"].map(|key| (key, cell(&job[key])));
+    let outcome = ["worker", "waits_for", "result", "error"].map(|key| (key, cell(&job[key])));
     let fields = texts.into_iter().chain(times).chain(signals).chain(outcome);
     let fields: Vec<_> = fields.map(|(key, text)| vec![key.to_owned(), text]).collect();
     let mut parts = vec![table(&fields)];

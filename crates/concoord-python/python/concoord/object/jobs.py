@@ -69,6 +69,9 @@ TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
 
+HOLDERS_SHOWN = 10
+"""`show` names so many of the jobs that hold the slots of a key."""
+
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
@@ -215,6 +218,7 @@ class Jobs:
     def show(self, id: str) -> dict[str, Any] | None:
         """Return a job with its steps and attempts, or None if there is none."""
         details = _job(id).details()
+        details["waits_for"] = self._obstacle(details) if details["state"] == READY else None
         return details if details["state"] else None
 
     @concoord.readonly
@@ -351,6 +355,21 @@ class Jobs:
 
     def _forget_planner(self, session: int) -> None:
         self.planners.discard(session)
+
+    def _obstacle(self, job: dict[str, Any]) -> str:
+        """Say what a ready job waits for. The queue knows only the workers that wait in `take`."""
+        task, key = job["task"], job["key"]
+        slots = f"slot\t{task}\t{key}\t"
+        if key is not None and self.active.scan(slots + job["id"], 1) != [slots + job["id"]]:
+            holders = [repr(_id(it)) for it in self.active.scan(slots, HOLDERS_SHOWN + 1)]
+            holders[HOLDERS_SHOWN:] = ["others"] if holders[HOLDERS_SHOWN:] else []
+            return f"a slot of the key {key!r}, held by {', '.join(holders)}"
+        limits = [limits[task] for _, limits in self.takers.values() if task in limits]
+        if not limits:
+            return f"a worker: no idle one has the task {task!r}"
+        if any(self._room(task, limit) for limit in limits):
+            return "its turn"
+        return f"the limit of the task {task!r}: concurrency={max(it or 0 for it in limits)}"
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
         """Update the index and the counters, and wake calls. Return whether there is a move."""

@@ -256,7 +256,8 @@ class StoredJob:
         names = "id", "task", "state", "priority", "key", "attempt", "created", "changed", "due"
         worker = self.attempts[-1]["worker"] if self.attempts else None
         found = {name: getattr(self, name) for name in names}
-        return {**found, "worker": worker, "error": self._last_error()}
+        error = None if self.state == DONE else self._last_error()
+        return {**found, "worker": worker, "error": error}
 
     @concoord.internal
     @concoord.readonly
@@ -265,6 +266,7 @@ class StoredJob:
         steps = self.steps.items()
         return {
             **self.summary(),
+            "per_key": self.per_key,
             "arguments": _preview(self.arguments, _call_text),
             "result": _preview(self.result),
             "signals": list(self.signals),
