@@ -321,6 +321,21 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(objects):
     assert len(parts) == 5
 
 
+@pytest.mark.parametrize("has_gone_on", [False, True])
+def test_retry_waits_again_for_a_signal_unless_a_step_has_followed(objects, has_gone_on):
+    queue = objects.get(Jobs)
+    queue.start("task", id="job")
+    queue.suspend("job", take(queue)[0]["token"], "approval", True, 1)
+    objects.advance(2)
+    token = take(queue)[0]["token"]
+    if has_gone_on:
+        queue.store_step("job", token, "refund", encode(None), 0)
+    queue.fail("job", token, "TimeoutError", "", True)
+    assert queue.retry("job")
+    assert queue.signal("job", "approval", 1) is not has_gone_on
+    assert ("approval" in take(queue)[0]["steps"]) is has_gone_on
+
+
 def test_job_of_a_dead_worker_needs_no_backoff(objects):
     queue = objects.get(Jobs)
     queue.start("task")

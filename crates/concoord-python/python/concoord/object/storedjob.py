@@ -214,8 +214,7 @@ class StoredJob:
             self._end_stay(CANCELLED)
         if self.awaited is not None:
             # The sleep or wait begins again if the job is retried.
-            del self.steps[self.awaited]
-            self.size -= STEP_BYTES + len(self.awaited.encode())
+            self._forget_wait(self.awaited)
             self.awaited = None
         return self._enter(CANCELLED, keep, "_expire")
 
@@ -224,6 +223,11 @@ class StoredJob:
         """Give a dead or cancelled job all its attempts again. It keeps its steps."""
         if self.state not in (DEAD, CANCELLED):
             return None
+        if self.state == DEAD and self.steps:
+            # Only the last step: later ones may depend on a time-out.
+            name, step = next(reversed(self.steps.items()))
+            if step["kind"] == "signal" and step["result"] is None:
+                self._forget_wait(name)
         self.attempt = self.first_attempt = self.attempt + (self.state == DEAD)
         return self._enter(READY)
 
@@ -366,6 +370,10 @@ class StoredJob:
         step = {"kind": kind, "started": now, "ended": now, "attempt": self.attempt}
         self.steps[name] = {**step, "result": result}
         return self.steps[name]
+
+    def _forget_wait(self, name: str) -> None:
+        del self.steps[name]
+        self.size -= STEP_BYTES + len(name.encode())
 
     def _grow(self, what: str, size: int) -> None:
         if self.size + size > JOB_BYTES_MAX:
