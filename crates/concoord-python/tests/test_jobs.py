@@ -456,6 +456,35 @@ def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
     assert asked(spawn(), "second")[0] == 1
 
 
+def test_grace_lets_the_running_step_end_and_begins_no_other(jobs, caplog):
+    caplog.set_level("INFO", "concoord.jobs")
+    is_running = threading.Event()
+
+    @jobs.task
+    def slow(job):
+        job.step("a", lambda: is_running.set() or until(lambda: "waits up to" in caplog.text))
+        job.step("b", int)
+
+    handle = slow.start()
+    with jobs.worker(grace="1m"):
+        is_running.wait()
+    assert [it["name"] for it in jobs.show(handle.id)["steps"]] == ["a"]
+    assert outcomes(jobs, handle) == ["handed_back"]
+    for text in "starts with the tasks slow", "handed back 1 of its jobs", "has stopped":
+        assert text in caplog.text
+
+
+def test_worker_warns_once_of_jobs_with_another_per_key(jobs, caplog):
+    task = jobs.task(name="task", per_key=2)(lambda job: None)
+    with jobs.worker():
+        for handle in task.start(key="k"), jobs.start("task"):
+            handle.result(30)
+        assert "per_key" not in caplog.text
+        for _ in range(2):
+            jobs.start("task", key="k").result(30)
+    assert caplog.text.count("started with per_key=1, so per_key=2") == 1
+
+
 def test_further_signals_do_not_end_the_hand_back(jobs, monkeypatch):
     call = worker_module.call
 

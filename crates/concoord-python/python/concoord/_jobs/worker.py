@@ -27,6 +27,7 @@ from concoord import _records, _traceback
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._concoord import decode
+from concoord._duration import Duration, to_seconds
 from concoord._jobs.attempt import PASSING, RETRY_SECONDS, AsyncJob, Job, encoded_result, log
 from concoord.exception import ClosedError, ConcoordError, FatalJobError, JobInterrupted
 from concoord.object.jobs import COUNT_MAX
@@ -50,8 +51,10 @@ Outcome = bytes | BaseException
 class Worker:
     """Runs the tasks of a proxy."""
 
-    def __init__(self, jobs: Registry, concurrency: int) -> None:
-        """Prepare to run so many jobs at once."""
+    def __init__(self, jobs: Registry, concurrency: int, grace: Duration = 0) -> None:
+        """Prepare to run so many jobs at once. At the stop, steps have `grace` to end."""
+        self._grace = to_seconds("grace", grace)
+        check_number("grace", self._grace)
         check_number("concurrency", concurrency, 1, COUNT_MAX)
         if not jobs.tasks:
             message = f"{jobs!r} has no tasks: define them with @jobs.task before a worker starts"
@@ -59,6 +62,8 @@ class Worker:
         self._client, self._tasks, self._concurrency = jobs._client, dict(jobs.tasks), concurrency
         self._name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(4)}"
         self._running: dict[asyncio.Task[None], BaseJob] = {}
+        self._warned: set[str] = set()
+        """The tasks that have had a job with another `per_key`."""
         self._threads = _Threads()
         self._has_room = asyncio.Event()
         self._stopped: futures.Future[BaseException | None] = futures.Future()
@@ -70,24 +75,38 @@ class Worker:
 
     async def run(self) -> None:
         """Run jobs until `stop`, a cancellation, or the end of the proxy. Then hand them back."""
+        tasks = ", ".join(self._tasks)
+        log.info("the worker %s of %r starts with the tasks %s", self._name, self._client.name, tasks)
         taking = asyncio.create_task(self._take_forever())
         taking.add_done_callback(self._end)
         try:
-            error = await asyncio.wrap_future(self._stopped)
+            try:
+                error = await asyncio.wrap_future(self._stopped)
+            finally:
+                taking.cancel()
+                await self._let_steps_end()
             if error is not None and not isinstance(error, ClosedError):
                 raise error
         finally:
             for job in self._running.values():
                 job._has_left = True
-            for each in (taking, *self._running):
+            for each in self._running:
                 each.cancel()
             self._threads.close()
             await self._hand_back(taking)
+            log.info("the worker %s has stopped", self._name)
+
+    async def _let_steps_end(self) -> None:
+        if self._grace and self._running:
+            for job in self._running.values():
+                job._is_leaving = True
+            log.info("the worker %s waits up to %g s for its steps", self._name, self._grace)
+            await asyncio.wait(list(self._running), timeout=self._grace)
 
     async def _hand_back(self, taking: asyncio.Task[None]) -> None:
         try:
             await asyncio.wait([taking])
-            await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS)
+            self._log_hand_back(await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS))
         except ClosedError:
             pass
         except (ConcoordError, asyncio.TimeoutError, asyncio.CancelledError) as error:
@@ -96,6 +115,10 @@ class Worker:
             send_in_background(self._client, "hand_back", self._name)
             if isinstance(error, asyncio.CancelledError):
                 raise
+
+    def _log_hand_back(self, count: int) -> None:
+        if count:
+            log.info("the worker %s has handed back %d of its jobs", self._name, count)
 
     async def _take_forever(self) -> None:
         policies = {name: vars(task.policy) for name, task in self._tasks.items()}
@@ -106,7 +129,8 @@ class Worker:
                 await self._has_room.wait()
             try:
                 if is_unsure:
-                    await self._call("hand_back", [job.token for job in self._running.values()])
+                    kept = [job.token for job in self._running.values()]
+                    self._log_hand_back(await self._call("hand_back", kept))
                     is_unsure = False
                 taken = await self._call("take", policies, self._concurrency - len(self._running))
             except PASSING as error:
@@ -123,6 +147,10 @@ class Worker:
         task = self._tasks[taken["task"]]
         is_async = inspect.iscoroutinefunction(task.function)
         job = (AsyncJob if is_async else Job)(self._client, taken)
+        if taken["per_key"] not in (None, task.per_key) and task.name not in self._warned:
+            self._warned.add(task.name)
+            text = "%r was started with per_key=%d, so per_key=%d of its task does not apply to it"
+            log.warning(text, job, taken["per_key"], task.per_key)
         running = asyncio.create_task(self._run_job(task, job, taken["arguments"]))
         self._running[running] = job
         running.add_done_callback(self._end)
@@ -145,6 +173,8 @@ class Worker:
             if not work.done():
                 # The job counts the attempt by its own timer. A thread ends at its next step.
                 log.error("%r has passed its time limit of %g s", job, task.policy.time_limit)
+            elif job._is_leaving and not isinstance(work.result(), bytes | Exception):
+                pass  # `JobInterrupted`, alone or in a group: the job is handed back
             elif not job._has_left:
                 with contextlib.suppress(JobInterrupted):
                     await _report(job, work.result())
@@ -238,7 +268,7 @@ class _Threads:
             work()
 
 
-def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
+def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY, grace: Duration = 0) -> None:
     """Run a worker until SIGTERM or SIGINT, which only the main thread gets, or until `close`."""
     is_main = threading.current_thread() is threading.main_thread()
     numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
@@ -254,7 +284,7 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     os.register_at_fork(after_in_child=restore)
 
     async def run() -> None:
-        worker = Worker(jobs, concurrency)
+        worker = Worker(jobs, concurrency, grace)
         for number in numbers:
             asyncio.get_running_loop().add_signal_handler(number, worker.stop)
         await worker.run()
@@ -266,9 +296,9 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
 
 
 @contextlib.contextmanager
-def in_thread(jobs: Registry, concurrency: int) -> Iterator[None]:
+def in_thread(jobs: Registry, concurrency: int, grace: Duration) -> Iterator[None]:
     """Run a worker during a `with` block. Its end raises the error that has stopped the worker."""
-    worker, errors = Worker(jobs, concurrency), []
+    worker, errors = Worker(jobs, concurrency, grace), []
 
     def run() -> None:
         try:

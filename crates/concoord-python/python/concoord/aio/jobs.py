@@ -149,14 +149,14 @@ class Jobs(
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    async def run_forever(self, concurrency: int = CONCURRENCY) -> None:
+    async def run_forever(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> None:
         """Run so many jobs at once in this event loop. A cancellation hands them back."""
-        await Worker(self, concurrency).run()
+        await Worker(self, concurrency, grace).run()
 
     @contextlib.asynccontextmanager
-    async def worker(self, concurrency: int = CONCURRENCY) -> AsyncIterator[None]:
+    async def worker(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> AsyncIterator[None]:
         """Run jobs in the background during an `async with` block. Its end hands them back."""
-        worker = Worker(self, concurrency)
+        worker = Worker(self, concurrency, grace)
         running = asyncio.create_task(logged(worker))
         try:
             yield

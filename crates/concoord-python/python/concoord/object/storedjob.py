@@ -125,6 +125,7 @@ class StoredJob:
         return move, {
             "id": self.id,
             "task": self.task,
+            "per_key": None if self.key is None else self.per_key,
             "token": token,
             "attempt": self.attempt,
             # An id may be used again after its job was deleted.

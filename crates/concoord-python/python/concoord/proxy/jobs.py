@@ -170,14 +170,15 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    def run_forever(self, concurrency: int = CONCURRENCY) -> None:
+    def run_forever(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> None:
         """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.
 
         Outside of the main thread, it runs until the proxy is closed. Failures and the loss of
-        contact with the cluster are logged to `concoord.jobs`.
+        contact with the cluster are logged to `concoord.jobs`. Steps that are running at the end
+        have `grace` to finish.
         """
-        run_until_signal(self, concurrency)
+        run_until_signal(self, concurrency, grace)
 
-    def worker(self, concurrency: int = CONCURRENCY) -> AbstractContextManager[None]:
+    def worker(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> AbstractContextManager[None]:
         """Run jobs in the background during a `with` block. Its end hands them back."""
-        return in_thread(self, concurrency)
+        return in_thread(self, concurrency, grace)
