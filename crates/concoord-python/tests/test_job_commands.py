@@ -16,6 +16,7 @@ import pytest
 from dev import CONCOORD, until
 from needs import require
 
+import concoord
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster
@@ -114,6 +115,12 @@ def test_worker_limits_its_jobs_and_hands_them_back_at_a_signal(cluster, worker,
         assert [it.status() for it in handles] == ["ready"] * 3
         with worker("billing:jobs", "-b", cluster.address, ADDRESS="127.0.0.1:1"):
             assert [it.result(20) for it in handles] == [("s", 1)] * 3
+
+
+def test_history_names_the_module_of_a_worker(cluster, worker):
+    with Jobs(cluster.address, name="worker") as jobs, worker("billing:jobs"):
+        jobs.start("hang").result(20)
+        until(lambda: "billing:jobs" in repr(list(concoord.history(jobs, limit=10))))
 
 
 def test_log_of_a_worker_escapes_the_texts_of_users(cluster, worker):
