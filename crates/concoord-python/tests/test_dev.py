@@ -18,6 +18,7 @@ from needs import require
 
 import concoord
 from concoord.exception import RefusedError
+from concoord.proxy.jobs import Jobs
 
 TUTORIAL = "docs/tutorial.md"
 ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
@@ -71,6 +72,8 @@ def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
             code = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
             code = code.replace("127.0.0.1:14000", dev.bootstrap)
             subprocess.run([sys.executable, "-c", code], check=True)
+        with Jobs(dev.bootstrap) as jobs:
+            assert jobs.start("task").status() == "ready"
 
 
 def write_class(file: Path, name: str, answer: object) -> None:
