@@ -54,6 +54,7 @@ class Expected:
     worker: str = ""
     used: int = 0
     awaited: str | None = None
+    kinds: dict = dataclasses.field(default_factory=dict)
     result: bytes | None = None
     steps: dict = dataclasses.field(default_factory=dict)
     signals: dict = dataclasses.field(default_factory=dict)
@@ -147,7 +148,7 @@ class World:
                 signal = self.queue.suspend(name, token, step, kind == "wait", seconds)
                 assert signal == (job.signals.get(step) if is_held and kind == "wait" else None)
                 if is_held:
-                    job.steps[step] = signal
+                    job.steps[step], job.kinds[step] = signal, kind
                 if is_held and signal is None:
                     job.awaited = step
                     state = "sleeping" if kind == "sleep" else "waiting"
@@ -195,6 +196,9 @@ class World:
                 job.awaited = None
                 job.enter("cancelled", self.now + KEEP)
             case "retry":
+                for step, result in list(job.steps.items())[-1:]:
+                    if job.state == "dead" and result is None and job.kinds[step] == "wait":
+                        del job.steps[step]
                 job.used = 0
                 job.enter("ready")
             case "delete":
