@@ -76,7 +76,9 @@ class Worker:
     async def run(self) -> None:
         """Run jobs until `stop`, a cancellation, or the end of the proxy. Then hand them back."""
         tasks = ", ".join(self._tasks)
-        log.info("the worker %s of %r starts with the tasks %s", self._name, self._client.name, tasks)
+        log.info(
+            "the worker %s of %r starts with the tasks %s", self._name, self._client.name, tasks
+        )
         taking = asyncio.create_task(self._take_forever())
         taking.add_done_callback(self._end)
         try:

@@ -170,7 +170,7 @@ def stored_task(
     # Report each mistake now, and not at the first due time.
     if isinstance(task, BaseTask):
         inspect.signature(task.function).bind(None, *args, **kwargs or {})
-        task, queue, per_key = task.name, task.queue, task.per_key
+        queue, per_key, task = task.queue, task.per_key, task.name
     elif not isinstance(task, str) or not isinstance(queue, str):
         message = (
             "task must be a function with the decorator task of a Jobs, or a name together with "

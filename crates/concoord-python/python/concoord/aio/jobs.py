@@ -154,7 +154,9 @@ class Jobs(
         await Worker(self, concurrency, grace).run()
 
     @contextlib.asynccontextmanager
-    async def worker(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> AsyncIterator[None]:
+    async def worker(
+        self, concurrency: int = CONCURRENCY, *, grace: Duration = 0
+    ) -> AsyncIterator[None]:
         """Run jobs in the background during an `async with` block. Its end hands them back."""
         worker = Worker(self, concurrency, grace)
         running = asyncio.create_task(logged(worker))

@@ -179,6 +179,8 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         """
         run_until_signal(self, concurrency, grace)
 
-    def worker(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> AbstractContextManager[None]:
+    def worker(
+        self, concurrency: int = CONCURRENCY, *, grace: Duration = 0
+    ) -> AbstractContextManager[None]:
         """Run jobs in the background during a `with` block. Its end hands them back."""
         return in_thread(self, concurrency, grace)
