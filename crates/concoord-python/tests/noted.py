@@ -1,5 +1,7 @@
 """Classes for the tests of the notes that a worker takes for the history."""
 
+import sys
+
 import concoord
 from concoord.threadingobject.dlock import DLock
 
@@ -39,6 +41,15 @@ class Door:
         objects = [globals()[LONG_NAME]()] * 600
         for _ in range(count):
             concoord.get(Door, "other").take(objects)
+
+    @concoord.atomic
+    def leaks(self):
+        other = concoord.get(Door, "other")
+        other.take(["text", b"bytes"])
+        before = sys.getallocatedblocks()
+        for _ in range(2000):
+            other.take(["text", b"bytes"])
+        return sys.getallocatedblocks() - before > 1000
 
     @concoord.atomic
     def churn(self, count):

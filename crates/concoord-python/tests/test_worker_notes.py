@@ -73,6 +73,10 @@ def test_removals_count_towards_the_limit_of_inner_calls(worker: WorkerProcess) 
     assert (notes.count(b"<churned>"), notes.count(b"take")) == (10_000, 5_000)
 
 
+def test_notes_keep_no_python_objects(worker: WorkerProcess) -> None:
+    assert worker.apply(call("first", "leaks", of=DOOR)) == [False]
+
+
 def peak_kib(worker: WorkerProcess) -> int:
     status = Path(f"/proc/{worker.process.pid}/status").read_text()
     return int(status.split("VmHWM:")[1].split()[0])

@@ -9,6 +9,7 @@ use concoord_protocol::value::{Arguments, Exception, Instance, InstanceKind, Val
 use concoord_protocol::version::Version;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{
     PyBool, PyBytes, PyComplex, PyDict, PyFloat, PyFrozenSet, PyInt, PyList, PySet, PySlice,
     PyString, PyTuple, PyType,
@@ -80,7 +81,6 @@ impl Sketch {
     }
 
     fn convert(&mut self, object: &Bound<'_, PyAny>, depth: usize) -> PyResult<Option<Value>> {
-        let beginning = || object.get_item(PySlice::new(object.py(), 0, LENGTH_MAX as isize, 1));
         Ok(Some(if object.is_none() {
             Value::None
         } else if let Ok(bool) = object.cast_exact::<PyBool>() {
@@ -92,10 +92,10 @@ impl Sketch {
         } else if let Ok(float) = object.cast_exact::<PyFloat>() {
             Value::Float(float.value())
         } else if object.is_exact_instance_of::<PyString>() {
-            let text = beginning()?.cast_into::<PyString>()?.encode_utf8()?;
+            let text = beginning(object)?.cast_into::<PyString>()?.encode_utf8()?;
             Value::Str(self.text(&String::from_utf8_lossy(text.as_bytes())))
         } else if object.is_exact_instance_of::<PyBytes>() {
-            Value::Bytes(self.counted(beginning()?.cast_into::<PyBytes>()?.as_bytes()).into())
+            Value::Bytes(self.counted(beginning(object)?.cast_into::<PyBytes>()?.as_bytes()).into())
         } else if let Ok(list) = object.cast::<PyList>() {
             Value::List(self.items(list.iter(), depth))
         } else if let Ok(tuple) = object.cast::<PyTuple>() {
@@ -161,6 +161,15 @@ impl Sketch {
         let instance = Instance { kind, hashable, ordered, module, name, fields, uncompared };
         Ok(Some(Value::Instance(instance.into())))
     }
+}
+
+/// Returns as much of a string as a sketch needs.
+fn beginning<'py>(string: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    // Each `PySlice::new` leaks its bounds.
+    static SLICE: PyOnceLock<Py<PySlice>> = PyOnceLock::new();
+    let py = string.py();
+    let slice = SLICE.get_or_init(py, || PySlice::new(py, 0, LENGTH_MAX as isize, 1).unbind());
+    string.get_item(slice)
 }
 
 fn named((name, value): (Value, Value)) -> Option<(String, Value)> {
