@@ -184,6 +184,22 @@ def test_all_durations_of_jobs_and_schedules_take_units(cluster, jobs, schedule,
         other.run_forever(lambda _: other.close(), retry_delay=hour, time_limit=hour)
 
 
+def test_old_jobs_stop_neither_a_rule_whose_new_jobs_end_nor_another_task(cluster, jobs, schedule):
+    def has_job(hours: int) -> bool:
+        return id_of(due + hours * HOUR) in [it["id"] for it in jobs.find(limit=1000)["jobs"]]
+
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["ada"])
+    due = schedule.next_due()
+    cluster.advance(hours=102)
+    until(lambda: "pile up" in str(schedule.rule().error))
+    jobs._call("cancel", id_of(due + 99 * HOUR))
+    cluster.advance(seconds=10)
+    until(lambda: has_job(100))
+    assert not has_job(101)
+    schedule.set_rule(every=HOUR, task=jobs.tasks["report"], args=["bob"])
+    until(lambda: has_job(101))
+
+
 def test_waiting_take_ends_when_the_rule_gets_a_task(jobs, schedule):
     schedule.set_rule(every=HOUR)
     with ThreadPoolExecutor(1) as pool:

@@ -184,6 +184,8 @@ class Schedule:
         for span in self.backlog:
             if span.timetable is None and earlier and span.rule in known:
                 span.timetable = earlier[known.index(span.rule)][1]
+        if task != self.task:
+            self.started_ms = []
         self.rule, self.task, self.timetable = rule, task, timetable
         if task is not None:
             for command in list(self.waiters):
@@ -460,7 +462,9 @@ class Schedule:
         queue = _queue(options.pop("queue"))
         if len(self.started_ms) == READY_JOBS_MAX:
             oldest = queue.show(job_id(name, self.started_ms.pop(0)))
-            if oldest is not None and oldest["state"] == "ready":
+            # A single job that no worker takes is no pile.
+            newest = queue.show(job_id(name, self.started_ms[-1]))
+            if oldest and newest and oldest["state"] == newest["state"] == "ready":
                 message = f"the jobs of this rule pile up: {oldest['id']} still waits for a worker"
                 raise RuntimeError(message)
         if span.rule["catch_up"] == "latest":
