@@ -109,3 +109,9 @@ class Hooked:
     def __concoord_restore__(self, lost):
         random.random()
         self.lost = lost
+
+
+class Dated(Account):
+    def __init__(self):
+        super().__init__()
+        self.dated(1_900_000_000)

@@ -343,6 +343,15 @@ def test_timer_for_a_date_costs_no_write_and_is_not_delayed_by_an_outage() -> No
             assert worker.wake_at == 3_600_000
 
 
+def test_constructor_of_the_default_object_sets_a_timer_for_a_date() -> None:
+    dated, due_ms = "stored.Dated", 1_900_000_000_000
+    with WorkerProcess(dated) as worker:
+        worker.apply(call("", "swap", of=dated), time_ms=due_ms - 1000)
+        assert look(worker, "", "texts", of=dated) == []
+        worker.apply((WAKE,), time_ms=due_ms, clock_ms=1000)
+        assert look(worker, "", "texts", of=dated) == ["dated"]
+
+
 @pytest.mark.parametrize("how", ["dump", "load"])
 def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> None:
     with WorkerProcess(ACCOUNT) as worker:

@@ -101,11 +101,6 @@ class ObjectWaits(Waits):
             return [timers[0], timers[bisect.bisect(timers, DUE_MAX_MS, key=lambda it: it.due)]]
         return timers[:1]
 
-    def set_wall_timer(self, time_ms: int, method: str, args: Any, kwargs: Any) -> int:
-        """Set a timer by wall clock time. Return its number."""
-        self._check_may_change("call_at")
-        return self._add_timer(WALL_CLOCK + min(time_ms, DUE_MAX_MS), method, args, kwargs)
-
     def has_sessions(self) -> bool:
         """Return whether the end of any session concerns the object."""
         return bool(self._parked or self._owned or self._lost)
@@ -161,17 +156,16 @@ def call_at(when: float, method: str, /, *args: Any, **kwargs: Any) -> int:
     if _version.is_old_worker() and not determinism.is_loading():
         message = "call_at needs ConCoord 2.1 or later on all replicas"
         raise RuntimeError(message)
-    if not isinstance(when, int | float) or not isinstance(method, str):
+    if not (isinstance(when, int | float) and math.isfinite(when) and isinstance(method, str)):
         message = "call_at needs seconds since 1970, as time.time() has them, and a method's name"
         raise TypeError(message)
-    time_ms, waits = math.ceil(round(when * 1000, 3)), _waits.current()
     # A timer in the past would sort before those that have waited longer. `LocalObjects` advances
     # only log time.
-    if not (_version.is_worker and isinstance(waits, ObjectWaits) and when > time.time()):
+    if not (_version.is_worker and when > time.time()):
         return _waits.call_later(when - time.time(), method, *args, **kwargs)
     if _waits.check_method is not None:
         _waits.check_method(method)
-    return waits.set_wall_timer(time_ms, method, args, kwargs)
+    return _waits.current().set_wall_timer(math.ceil(round(when * 1000, 3)), method, args, kwargs)
 
 
 def _is_plain(call: Parked) -> bool:

@@ -261,6 +261,11 @@ class Waits:
         due = min(self.clock + max(0, -int(-seconds * 1000 // 1)), DUE_MAX_MS)
         return self._add_timer(due, method, args, kwargs)
 
+    def set_wall_timer(self, time_ms: int, method: str, args: Any, kwargs: Any) -> int:
+        """Set a timer by wall clock time. Return its number."""
+        self._check_may_change("call_at")
+        return self._add_timer(WALL_CLOCK + min(time_ms, DUE_MAX_MS), method, args, kwargs)
+
     def _add_timer(self, due: int, method: str, args: Any, kwargs: Any) -> int:
         timer = Timer(due, self._next_number(), self.key, method, args, kwargs)
         bisect.insort(self._timers, timer, key=lambda each: each[:2])
@@ -293,8 +298,8 @@ class Waits:
         return self.clock / 1000
 
     def wake_at(self) -> int | None:
-        """Return when the next timer is due, or `None`."""
-        return self._timers[0].due if self._timers else None
+        """Return when the next timer of `call_later` is due, or `None`."""
+        return self._timers[0].due if self._timers and self._timers[0].due < WALL_CLOCK else None
 
     def forget_object(self, key: Any, error: BaseException, last_number: int | None = None) -> None:
         """Drop the timers and locks of an object. Its parked calls raise `error`.
