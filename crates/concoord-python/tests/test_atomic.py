@@ -579,6 +579,14 @@ def test_hooks_that_remove_each_other_run_once() -> None:
     assert objects.emitted(Twin, "a") == objects.emitted(Twin, "b") == [True]
 
 
+def test_reset_leaves_an_object_although_its_hook_removes_the_old_one() -> None:
+    objects = LocalObjects(Twin)
+    for name, other in "ab", "ba":
+        objects.get(Twin, name).pair(other)
+    objects.get(Twin, "a").__concoordinit__()
+    assert objects.names(Twin) == ["a"]
+
+
 def test_hook_that_fails_keeps_its_object_from_a_method_and_from_a_reset() -> None:
     objects = LocalObjects(Twin)
     objects._call(objects._key(Twin, "single"), None, "__concoordinit__")

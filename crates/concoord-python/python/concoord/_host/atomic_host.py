@@ -156,6 +156,9 @@ class AtomicHost(FencingHost):
 
         def run() -> None:
             self._call_removing_hook(key)
+            # A removal that the hook has caused concerns only the old object.
+            if key in self._removed:
+                self._removed.remove(key)
             self._resume(key, step)
             self._init(key, *args, **kwargs)
 
@@ -420,6 +423,8 @@ class AtomicHost(FencingHost):
             return False
         if self._has_removing_hook(key):
             self._call_inner(key, REMOVING_HOOK, (), {})
+            if not self.exists(*key):
+                return True
         try:
             self._resume(key, step)
             self._save(key)
