@@ -50,8 +50,8 @@ impl OtherReplicas {
             Some(after) => after == Position::default(),
             None => page.next.is_none_or(|next| next < page.complete_from),
         };
-        // Entry 1 is the first one of a cluster.
-        let may_lack_start = page.complete_from > Position::after_entry(0)
+        // The log of a new cluster begins after entry 1.
+        let may_lack_start = page.complete_from > Position::after_entry(1)
             && page.complete_since_ms > query.since_ms.unwrap_or_default();
         page.is_lost || reaches_start && may_lack_start
     }
@@ -68,27 +68,28 @@ impl OtherReplicas {
         self.better_page(query, read.as_ref().ok()).map_or(read, Ok)
     }
 
-    /// Returns the page of a replica that has all that this one has for the query, and more.
+    /// Returns another replica's page, if its history covers `page` and goes further back, or has
+    /// records that `page` reports as lost.
     pub fn better_page(&mut self, query: &Query, page: Option<&Page>) -> Option<Page> {
         if self.asked_at.is_none_or(|at| at.elapsed() > ANSWER_LIFETIME) {
             self.answers = self.ask();
             self.asked_at = Some(Instant::now());
         }
-        let is_better = |complete_from| page.is_none_or(|page| surpasses(complete_from, page));
-        while let Some((_, address)) = self.answers.first().filter(|(from, _)| is_better(*from)) {
-            let connect = || client_of(&self.bootstrap, address, PAGE_TIMEOUT);
-            match self.clients.entry(address.clone()).or_insert_with(connect).history(query) {
-                Ok(other) if is_better(other.complete_from) => return Some(other),
-                Ok(_) => {}
-                Err(_) => {
-                    self.clients.remove(address);
-                    // The next page must not wait for it again.
-                    self.asked_at = Some(Instant::now());
-                }
-            }
-            self.answers.remove(0);
+        let mut answers = self.answers.clone();
+        answers.retain(|(_, address)| page.is_none_or(|it| it.replica != address.to_string()));
+        choose(&answers, query, page, |address| self.read(address, query))
+    }
+
+    fn read(&mut self, address: &Address, query: &Query) -> Option<Page> {
+        let connect = || client_of(&self.bootstrap, address, PAGE_TIMEOUT);
+        let result = self.clients.entry(address.clone()).or_insert_with(connect).history(query);
+        if result.is_err() {
+            self.clients.remove(address);
+            // The next page must not wait for it again.
+            self.answers.retain(|(_, it)| it != address);
+            self.asked_at = Some(Instant::now());
         }
-        None
+        result.ok()
     }
 
     /// Asks all replicas at the same time. This needs no session, so it writes nothing to the log.
@@ -111,6 +112,38 @@ impl OtherReplicas {
         answers.sort_by_key(|(from, _)| *from);
         answers
     }
+}
+
+/// Reads from the replicas that may have more than `page`, until one has.
+fn choose<T>(
+    answers: &[(Position, T)],
+    query: &Query,
+    page: Option<&Page>,
+    mut read: impl FnMut(&T) -> Option<Page>,
+) -> Option<Page> {
+    let is_better = |from: Position| page.is_none_or(|it| surpasses(from, it));
+    // An answer tells only the last gap of a replica, so each one may have what is lost.
+    let is_lost = page.is_some_and(|it| it.is_lost);
+    let mut longer = None;
+    for (_, replica) in answers.iter().filter(|(from, _)| is_lost || is_better(*from)) {
+        let Some(other) = read(replica) else { continue };
+        if is_lost && !other.is_lost && other.next > query.after {
+            return Some(other);
+        }
+        let is_recent = page.is_none_or(|it| other.latest >= first_needed(query, it));
+        if longer.is_none() && is_recent && is_better(other.complete_from) {
+            longer = Some(other);
+            if !is_lost {
+                break;
+            }
+        }
+    }
+    longer
+}
+
+/// Returns where the query begins to read. A slow worker may keep a history from reaching that.
+fn first_needed(query: &Query, page: &Page) -> Position {
+    query.after.or(query.before).map_or(page.latest, |from| from.min(page.latest))
 }
 
 /// Whether a history that is complete from that position on has more than the replica of this page,
@@ -141,9 +174,35 @@ mod tests {
         assert!(is_replaced(1, page(1, 200)) && is_replaced(150, page(200, 200)));
     }
 
+    /// Returns whether the page of the only other replica replaces that of the leader.
+    fn replaces(other: &Page, leader: &Page, query: &Query) -> bool {
+        let answers = [(other.complete_from, other.clone())];
+        choose(&answers, query, Some(leader), |it| Some(it.clone())).is_some()
+    }
+
+    #[test]
+    fn history_that_ends_early_replaces_only_pages_that_it_reaches() {
+        let leader = Page { latest: Position::after_entry(900), ..page(200, 200) };
+        let slow = Page { latest: Position::after_entry(500), ..page(1, 1) };
+        let is_replaced = |before: Option<u64>| {
+            let query = Query { before: before.map(Position::after_entry), ..Query::default() };
+            replaces(&slow, &leader, &query)
+        };
+        assert_eq!([None, Some(801), Some(400)].map(is_replaced), [false, false, true]);
+    }
+
+    #[test]
+    fn lost_records_come_from_a_replica_with_a_later_gap() {
+        let query = Query { after: Some(Position::after_entry(99)), ..Query::default() };
+        let leader = Page { is_lost: true, ..page(1, 110) };
+        let other = Page { next: Some(Position::after_entry(899)), ..page(1, 910) };
+        assert!(replaces(&other, &leader, &query));
+        assert!(!replaces(&Page { is_lost: true, ..other }, &leader, &query));
+    }
+
     #[test]
     fn nobody_is_asked_if_the_history_begins_with_the_cluster() {
         let may_help = |from| OtherReplicas::may_help(&Query::default(), &Ok(page(from, from)));
-        assert_eq!([0, 1].map(may_help), [false, true]);
+        assert_eq!([1, 2].map(may_help), [false, true]);
     }
 }
