@@ -101,6 +101,9 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let python = python::choose(options.python.as_deref(), installed.as_deref());
     let mut new = new_code::for_plan(&plan, old, &python)?;
     new.fingerprint = new.fingerprint.with_rule(rule);
+    if is_version_1 {
+        new.fingerprint = new.fingerprint.without_unrecorded();
+    }
 
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART));
@@ -192,6 +195,12 @@ fn refuse_switches(changed: &[&str], old: &Code, new: &Code) -> Result<(), Failu
 
 /// Describes the changed entries of the fingerprint, if there are any.
 fn code_change(changed: &[&str], old: &Code, new: &Code) -> Option<String> {
+    if changed.is_empty()
+        && !new.is_empty()
+        && !new.fingerprint.has_same_unrecorded(&old.fingerprint)
+    {
+        return Some("change the list of unrecorded methods".into());
+    }
     let names = changed.iter().map(|name| match *name {
         RULE => format!("the {RULE} to {}", new.fingerprint.package_rule()),
         _ => switch(name, old, new).unwrap_or_else(|| (*name).into()),

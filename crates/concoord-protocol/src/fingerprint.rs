@@ -22,8 +22,9 @@ use crate::package_rule::PackageRule;
 /// The name of the entry for the [`PackageRule`]. The exact rule has none, as in release 2.0.
 pub const RULE: &str = "rule for packages";
 
-/// Begins the name of an entry that lists the unrecorded methods of a class, or has [`ALL`]. The code
-/// has no other room for them, since release 2.0 decodes it. Such entries need not match.
+/// Begins the name of an entry that lists the unrecorded methods of a class; its value is `*` for
+/// all methods. `Code` can't get a field for them, since release 2.0 decodes it. Such entries need
+/// not match.
 pub const UNRECORDED: &str = "unrecorded in ";
 const ALL: &str = "*";
 
@@ -75,6 +76,20 @@ impl Fingerprint {
     pub fn is_unrecorded(&self, class: &str, method: &str) -> bool {
         let names = self.get(&format!("{UNRECORDED}{class}"));
         names.is_some_and(|names| names == ALL || names.split(' ').any(|name| name == method))
+    }
+
+    /// Returns whether both have the same unrecorded methods.
+    #[must_use]
+    pub fn has_same_unrecorded(&self, other: &Self) -> bool {
+        let mut names = self.0.keys().chain(other.0.keys());
+        names.all(|name| !name.starts_with(UNRECORDED) || self.get(name) == other.get(name))
+    }
+
+    /// Returns this fingerprint without the unrecorded methods, as release 2.0 computes it.
+    #[must_use]
+    pub fn without_unrecorded(mut self) -> Self {
+        self.0.retain(|name, _| !name.starts_with(UNRECORDED));
+        self
     }
 
     /// Returns which releases of its packages the code may run with.
