@@ -259,8 +259,7 @@ pub enum Refusal {
     Superseded,
     /// The session has too many open or parked calls, or too many watches.
     #[error(
-        "too many calls are open in this session, or it has the maximum of {} watches: end some, or \
-         use another session",
+        "too many calls, queries of the history or watches are open; a session may have {} watches",
         crate::limits::SESSION_WATCHES_MAX
     )]
     TooManyCalls,

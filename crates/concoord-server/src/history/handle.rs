@@ -43,7 +43,7 @@ pub(crate) struct History {
     collected: RefCell<Records>,
     /// The first position that the core has not reported yet.
     until: watch::Sender<Position>,
-    /// Its value when a query has last waited in vain.
+    /// `until` at the last timeout of a query. No query waits while it is unchanged.
     stuck_at: Cell<Option<Position>>,
     figures: Arc<Figures>,
     appender: Sender<ToAppender>,

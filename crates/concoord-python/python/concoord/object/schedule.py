@@ -115,7 +115,7 @@ class Schedule:
         self.attempts = 0
         """How often `due_ms` was assigned."""
         self.failures = 0
-        """How many of these were released or lost after `begin`, or how many starts have failed."""
+        """How many attempts failed: runs released or lost after `begin`, or starts of the job."""
         self.retry_at_ms = 0
         """The earliest time of the next attempt."""
         self.last_assigned_ms = 0
@@ -548,7 +548,10 @@ def _check_version() -> None:
 
 
 def no_runs_error(name: str) -> RuntimeError:
-    """Return the error of `take` for a rule with a task."""
+    """Return the error of `take` for a rule with a task.
+
+    Clients compare this text, so it must not change.
+    """
     return RuntimeError(f"the schedule {name!r} starts jobs, so it has no runs to take")
 
 
