@@ -1,13 +1,12 @@
 //! `concoord replica`: runs a replica until it is stopped.
 
+mod folder_choice;
+mod ready_notice;
+
 use std::cell::Cell;
-use std::env;
 use std::ffi::OsString;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
@@ -18,17 +17,19 @@ use concoord_protocol::address::Address;
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::ChosenQuotas;
+use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
 use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig, WorkerSpec};
 use concoord_server::observe::logging;
-use concoord_server::storage::{is_unlocked, stored_class};
-use concoord_server::{RunError, format1};
+use concoord_server::storage::stored_class;
 use rustix::process::{Pid, Signal, getppid};
 use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use self::folder_choice::{data_folder, refuse_format1};
+use self::ready_notice::report_serving;
 use super::address_options::AddressOptions;
 use super::cluster_options::{KeyOption, with_key};
 #[cfg(feature = "dns")]
@@ -36,7 +37,7 @@ use super::dns_options::DnsOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::listen_address::host_and_port;
 use super::logger;
-use super::output::{note, say};
+use super::output::note;
 use super::parse::{cache_limit, history_limit, package_rule, quota, seconds};
 use super::python;
 use super::replica_connection::ReplicaConnection;
@@ -240,15 +241,6 @@ fn logger_address(options: &Options) -> Option<String> {
     address.ok().map(|address| address.to_string())
 }
 
-/// Refuses data of format 1, also in the folder that `-w` meant at that time.
-fn refuse_format1(options: &Options, folder: &Path, address: &Address) -> Result<(), Failure> {
-    let is_new_default = options.data_dir.is_none() && stored_class(folder).is_none();
-    let old = address.as_ip().filter(|_| is_new_default);
-    let old = old.map(|it| PathBuf::from(format!("concoord-{}-{}", it.ip(), it.port())));
-    let refused = old.as_deref().into_iter().chain([folder]).try_for_each(format1::refuse_folder);
-    refused.map_err(|error| Failure::new(Exit::Storage, error.to_string()))
-}
-
 fn end_with_parent(parent: i32) -> Result<(), Failure> {
     concoord_os::signal_on_parent_death(Signal::KILL).map_err(Failure::failed)?;
     // The parent may have died before the request above.
@@ -388,31 +380,6 @@ async fn serve(
     }
 }
 
-/// Reports to users, scripts and systemd that the replica is ready.
-fn report_serving(address: &Address, is_witness: bool) {
-    if is_witness {
-        say(format!("WITNESS-{address} connected."));
-        tracing::info!("{address} votes as a witness and serves no calls");
-    } else {
-        say(format!("REPLICA-{address} connected."));
-        tracing::info!("calls are served at {address}");
-    }
-    if let Err(error) = notify_systemd() {
-        tracing::warn!("systemd could not be notified that calls are served: {error}");
-    }
-}
-
-/// Notifies systemd that calls are served, if it has started this process and wants to know. See
-/// sd_notify(3).
-fn notify_systemd() -> io::Result<()> {
-    let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
-    let address = match path.as_bytes().strip_prefix(b"@") {
-        Some(name) => concoord_os::abstract_address(name)?,
-        None => net::SocketAddr::from_pathname(&path)?,
-    };
-    net::UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
-}
-
 fn failure(error: &RunError) -> Failure {
     let exit = match error {
         RunError::Config(_) => Exit::Usage,
@@ -486,35 +453,6 @@ fn configure(
     config.fence = options.fence_cmd.clone().map(|command| FenceSpec { command, timeout });
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
     config
-}
-
-/// Returns the data folder of a durable replica. The default depends neither on the current folder
-/// nor on the IP address, which may both change. The port tells the replicas of one host apart.
-fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure> {
-    if options.data_dir.is_some() || !options.writetodisk {
-        return Ok(options.data_dir.clone());
-    }
-    let candidates = [
-        env::var_os("XDG_STATE_HOME").map(PathBuf::from),
-        env::home_dir().map(|home| home.join(".local/state")),
-    ];
-    let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
-    let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
-    let folder_of = |port| state.join(format!("concoord/{port}"));
-    // Another program may have taken the port of a stopped replica. Don't start an empty replica on
-    // the next port instead.
-    let has_state = |port| stored_class(&folder_of(port)).is_some();
-    let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
-    if !has_state(port)
-        && let Some(busy) = options.address.skipped_ports(port).find(is_stopped)
-    {
-        let text = format!(
-            "port {busy} is in use, and {} belongs to it: free the port, or choose one with -p",
-            folder_of(busy).display()
-        );
-        return Err(Failure::new(Exit::Bind, text));
-    }
-    Ok(Some(folder_of(port)))
 }
 
 fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
