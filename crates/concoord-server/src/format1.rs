@@ -64,8 +64,9 @@ pub fn refuse_folder(folder: &Path) -> Result<(), StorageError> {
     let text = format!(
         " has format 1, of a version before 2.0. Move its data with a backup: start the replicas \
          with the old program, run its `concoord snapshot save FILE`, and stop them. Then run \
-         `concoord snapshot restore FILE --trust --replace --data-dir {}` with this program. The \
-         other replicas join with empty folders",
+         `concoord snapshot restore FILE --trust --replace --data-dir {0}` with this program, and \
+         start the replica with that --data-dir. On the other hosts, run `concoord rebuild \
+         --for-restore --data-dir DIR`, and join with -b",
         folder.display()
     );
     Err(StorageError::new(folder, text))

@@ -39,7 +39,7 @@ pub(super) fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf
     Ok(Some(folder_of(port)))
 }
 
-/// Refuses data of format 1, also in the folder that `-w` meant at that time.
+/// Refuses data of format 1, and any replica in the folder that `-w` meant at that time.
 pub(super) fn refuse_format1(
     options: &Options,
     folder: &Path,
@@ -49,5 +49,11 @@ pub(super) fn refuse_format1(
     let old = address.as_ip().filter(|_| is_new_default);
     let old = old.map(|it| PathBuf::from(format!("concoord-{}-{}", it.ip(), it.port())));
     let refused = old.as_deref().into_iter().chain([folder]).try_for_each(format1::refuse_folder);
-    refused.map_err(|error| Failure::new(Exit::Storage, error.to_string()))
+    refused.map_err(|error| Failure::new(Exit::Storage, error.to_string()))?;
+    // A restore has converted that folder. The default one would begin an empty cluster.
+    if let Some(old) = old.filter(|old| old.join("identity").exists()) {
+        let text = format!("{0} holds a replica: start it with --data-dir {0}", old.display());
+        return Err(Failure::new(Exit::Storage, text));
+    }
+    Ok(())
 }

@@ -52,3 +52,15 @@ fn rebuild_refuses_other_folders_and_running_replicas() {
     assert_eq!(code, Some(1));
     assert!(text.contains("contains thesis.tex"), "{text}");
 }
+
+#[test]
+fn rebuild_for_a_restore_keeps_the_data_as_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(Storage::open(folder.path(), who()).unwrap());
+    let identity = fs::read(folder.path().join("identity")).unwrap();
+    let words = ["rebuild", "--for-restore", "--data-dir", folder.path().to_str().unwrap()];
+    let output = concoord(&words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(fs::read(folder.path().join("replaced-1/identity")).unwrap(), identity);
+    assert!(!folder.path().join("identity").exists());
+}

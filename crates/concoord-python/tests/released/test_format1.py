@@ -107,6 +107,12 @@ def test_old_default_folder_is_not_passed_over(replicas):
     refused = replicas.attempt("replica", "-w", "-a", host, "-p", port, "-oarchive.Archive")
     assert (refused.returncode, "has format 1" in refused.stderr) == (10, True)
 
+    place = "-a", host, "-p", port
+    replicas.run(*RESTORE, "--replace", "--no-serve", "--data-dir", folder.name, *place)
+    refused = replicas.attempt("replica", "-w", *place, "-oarchive.Archive")
+    assert refused.returncode == 10
+    assert f"start it with --data-dir {folder.name}" in refused.stderr
+
 
 @pytest.mark.long
 @pytest.mark.skipif("CONCOORD_B9B70FF" not in os.environ, reason="`make test-from-b9b70ff` runs it")
