@@ -211,7 +211,7 @@ pub(crate) fn run(
     config.key_file = key_file;
     #[cfg(feature = "dns")]
     options.dns.configure(&mut config, listening)?;
-    folder_options.prepare(&config)?;
+    folder_options.check(&config)?;
     // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
     // member, and would then create no cluster.
     let is_new = config

@@ -107,7 +107,9 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             }
             let fields =
                 if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
-            let backup = Backup { metadata, snapshot, tables, fields, classes_without_code };
+            let replace = folder.replace;
+            let backup =
+                Backup { metadata, snapshot, tables, fields, classes_without_code, replace };
             replica::run(options, installed, Some((backup, *folder)))
         }
         Command::Show(Show { file, key, json }) => {

@@ -99,6 +99,27 @@ def test_restore_needs_trust_and_the_classes(replicas):
     assert "no module named 'archive'" in replicas.log(0)
 
 
+def test_replace_moves_the_data_only_if_the_classes_load_and_the_folder_is_free(replicas):
+    def files(folder: str) -> dict[str, bytes]:
+        return {it.name: it.read_bytes() for it in (replicas.folder / folder).iterdir()}
+
+    restore(replicas)
+    replicas.start([0], THIS_BUILD)
+    place = "-a", "127.0.0.1", "-p", replicas.addresses[1].split(":")[1], "--data-dir", "0"
+    assert "is in use" in replicas.attempt(*RESTORE, "--replace", "--no-serve", *place).stderr
+    replicas.stop(0)
+
+    before = files("0")
+    (replicas.folder / "archive.py").unlink()
+    failed = replicas.attempt(*RESTORE, "--replace", "--no-serve", *place)
+    assert "no module named 'archive'" in failed.stderr
+    assert files("0") == before
+
+    shutil.copy(OLD / "archive.py", replicas.folder)
+    restore(replicas, "--replace")
+    assert files("0/replaced-1") == before
+
+
 def test_old_default_folder_is_not_passed_over(replicas):
     host, port = replicas.boot.split(":")
     (folder := replicas.folder / f"concoord-{host}-{port}").mkdir()

@@ -137,6 +137,8 @@ pub struct Backup {
     pub fields: FieldMatching,
     /// See [`BackupFile::classes_without_code`](crate::storage::BackupFile::classes_without_code).
     pub classes_without_code: Vec<String>,
+    /// Whether the content of the data folder is set aside, once the local classes have loaded.
+    pub replace: bool,
 }
 
 /// How new code finds the values of the fields of its data classes in a backup.

@@ -205,7 +205,8 @@ fn read_backup(file: &Path, key_file: &Path) -> Result<Backup, NodeError> {
             file.display()
         )));
     }
-    Ok(Backup { metadata, snapshot, tables, fields: FieldMatching::ByName, classes_without_code })
+    let fields = FieldMatching::ByName;
+    Ok(Backup { metadata, snapshot, tables, fields, classes_without_code, replace: false })
 }
 
 fn invalid(error: impl ToString) -> NodeError {

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -31,7 +32,7 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{StoreThread, stored_class, was_rebuilt};
+use crate::storage::{Aside, StoreThread, set_aside, stored_class, was_rebuilt};
 use crate::task::Task;
 
 const FOLDER_IN_USE: &str = "the data folder holds a replica already: add --replace, name an empty \
@@ -48,11 +49,10 @@ impl Driver {
         let process = own_process().filter(|_| !config.hides_process);
         // The tasks that start here post events, which the first turn handles.
         let inbox = Inbox::default();
-        let has_cluster = !bootstrap.is_empty()
-            || config.join_names.is_some()
-            || config.data_dir.as_deref().and_then(stored_class).is_some();
+        let has_cluster = backup.is_none() && knows_cluster(config, &bootstrap);
         let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
         let local_code = Arc::clone(&hosting.code);
+        let aside = make_room(config, backup.as_ref())?;
         let is_first = disk.0.is_none();
         let recovered = disk.open(config)?;
         if recovered.is_some() && backup.is_some() {
@@ -60,7 +60,7 @@ impl Driver {
         }
         let history = disk.start_history(config)?;
         let store = disk.start_store(history.as_deref(), &inbox)?;
-        let restore = restore(backup, config, &local_code, &store).await?;
+        let restore = restore(backup, aside, config, &local_code, &store).await?;
         if let (Some(storage), None) = (&disk.0, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
@@ -129,16 +129,43 @@ fn own_member(endpoint: &Endpoint, config: &ReplicaConfig, disk: &Disk) -> io::R
     })
 }
 
-/// Returns the state of a backup, with its tables in the store.
+/// Returns whether the replica gets its code from other members or from its data folder.
+fn knows_cluster(config: &ReplicaConfig, bootstrap: &[Address]) -> bool {
+    !bootstrap.is_empty()
+        || config.join_names.is_some()
+        || config.data_dir.as_deref().and_then(stored_class).is_some()
+}
+
+/// Sets the content of the data folder aside, if the backup replaces it. Returns where it is now.
+fn make_room(config: &ReplicaConfig, backup: Option<&Backup>) -> Result<Option<PathBuf>, RunError> {
+    let folder = config.data_dir.as_deref().filter(|_| backup.is_some_and(|it| it.replace));
+    let used = folder.filter(|it| it.read_dir().is_ok_and(|mut files| files.next().is_some()));
+    let Some(folder) = used else { return Ok(None) };
+    let aside = set_aside(folder, Aside::Replaced)?;
+    tracing::info!("the content of {} is now in {}", folder.display(), aside.display());
+    Ok(Some(aside))
+}
+
+/// Returns the state of a backup, with its tables in the store. `aside` has the data that it replaces.
 async fn restore(
     backup: Option<Backup>,
+    aside: Option<PathBuf>,
     config: &ReplicaConfig,
     local_code: &Code,
     store: &StoreThread,
 ) -> Result<Option<Snapshot>, RunError> {
     let Some(backup) = backup else { return Ok(None) };
     let migrated = local_code::migrate_backup(backup, &config.object, local_code, &store.shared);
-    migrated.await.map(Some).map_err(|error| RunError::Stopped(error.to_string()))
+    migrated.await.map(Some).map_err(|error| {
+        RunError::Stopped(match aside {
+            Some(aside) => format!(
+                "{error}\nThe earlier data is in {}. To go back to it, delete the files beside that \
+                 folder, and move its files there",
+                aside.display()
+            ),
+            None => error.to_string(),
+        })
+    })
 }
 
 /// A founder can only join if it has no class, or if it has belonged to a cluster.
