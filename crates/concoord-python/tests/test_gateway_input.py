@@ -264,6 +264,18 @@ def test_plain_result_fits_its_schema(api: Api) -> None:
 
 
 @pytest.mark.long
+def test_gateway_does_not_follow_a_new_cluster() -> None:
+    with Cluster() as old, Cluster() as new:
+        old.start("concoord.object.counter.Counter")
+        with gateway(f"{new.host}:14000,{old.bootstrap}") as api:
+            assert api.ask("POST", "call/Counter/increment_and_get") == 1
+            old.kill(0)
+            new.start("concoord.object.counter.Counter", 1, "-p", "14000")
+            other = Api(api.url, token("other", "--call", "*"))
+            response, problem = exchange(other, "GET", "call/Counter/get")
+            assert (response.status, "restart the gateway" in str(problem)) == (503, True)
+
+
 def test_gateway_follows_a_restored_cluster_once_the_old_one_is_gone(tmp_path: Path) -> None:
     add = "POST", "call/Counter/increment_and_get"
     with Cluster() as old, Cluster() as new:
