@@ -5,8 +5,7 @@
 //!
 //! 1. proposes the queued commands if this replica leads, or forwards them to the leader;
 //! 2. requests one read index for all new reads;
-//! 3. processes the output of the consensus: persists data, sends messages, applies committed
-//!    entries;
+//! 3. persists data, sends messages and applies committed entries, as the consensus asks;
 //! 4. answers the reads whose index is applied, and the readers of events;
 //! 5. starts a snapshot if a peer, the disk or a client needs one.
 //!
@@ -162,7 +161,7 @@ impl Replica {
                     self.handle_death(id);
                 }
             }
-            Event::Fenced(result) => self.handle_fenced(result),
+            Event::Fenced(result) => base.liveness.set_fence_result(result),
             Event::Unreached(address, refused) => {
                 membership.connection_failed(&address, refused, base.now(), actions);
                 for id in base.connection_failed(&address, refused, actions) {

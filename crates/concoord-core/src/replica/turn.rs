@@ -24,6 +24,9 @@ impl Replica {
             }
         }
         if self.base.phase() != Phase::Stopped {
+            self.handle_fenced();
+        }
+        if self.base.phase() != Phase::Stopped {
             self.advance();
         }
         if std::mem::take(&mut self.compares_contacts) && self.base.phase() != Phase::Stopped {

@@ -131,6 +131,15 @@ fn fence_proves_nothing_after_a_failure_a_pause_or_a_sign_of_life() {
     }
 }
 
+#[test]
+fn fence_that_ends_during_a_pause_proves_nothing() {
+    let (mut world, first, _) = begin_fence_in_partition(1);
+    world.pause(first, 2 * SECOND);
+    world.end_fence(first, Ok(()));
+    world.run_for(4 * SECOND);
+    assert_eq!(world.recovery_epoch(first), 0, "{}", world.dump());
+}
+
 /// Refusals for less than a second prove nothing: the service may be restarting or a route may be
 /// changing.
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! A silent member may be dead, paused or cut off. So silence alone removes a member only if a
 //! majority of at least three voters remains. The last of two voters needs a proof of death before
-//! it may continue alone. There are two kinds of proof:
+//! it may continue alone. There are three kinds of proof:
 //!
 //! - **Processes.** The kernel reports that a process has ended, if it runs on the same host. A
 //!   member is dead once every process that ever spoke for it here has ended. A member that was
@@ -10,6 +10,7 @@
 //! - **Refused connections**, if `--peer-death=refused` is set. A host that refuses
 //!   [`REFUSALS_MIN`] connections in a row, for at least [`REFUSALS_TIME_MIN`], runs and has no
 //!   replica at that address. Any message from the member deletes this evidence.
+//! - **The operator's fence command** has succeeded, and the member has been silent since it began.
 //!
 //! `docs/internals/members.md` explains why this is sound, and when it is not.
 
@@ -44,6 +45,8 @@ pub(crate) struct Liveness {
     refused: BTreeSet<ReplicaId>,
     /// The member for which the fence command runs, as long as it has shown no sign of life.
     fencing: Option<ReplicaId>,
+    /// How the fence command has ended, until the next turn.
+    fence_result: Option<Result<(), String>>,
     /// When the last fence command, or the last pause of this replica, has ended.
     fence_ended: Duration,
     /// When this replica last had contact with a leader.
@@ -76,6 +79,15 @@ impl Liveness {
             self.fencing = Some(id);
         }
         is_due
+    }
+
+    /// Keeps the result of the fence command for the turn: only that notices a pause.
+    pub(crate) fn set_fence_result(&mut self, result: Result<(), String>) {
+        self.fence_result = Some(result);
+    }
+
+    pub(crate) const fn take_fence_result(&mut self) -> Option<Result<(), String>> {
+        self.fence_result.take()
     }
 
     /// Ends an attempt. Returns its member, unless that has shown a sign of life.

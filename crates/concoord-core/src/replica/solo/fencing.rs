@@ -29,8 +29,9 @@ impl Replica {
         Some(peer)
     }
 
-    /// The fence command has ended.
-    pub(in crate::replica) fn handle_fenced(&mut self, result: Result<(), String>) {
+    /// Acts on the result of the fence command, if it has ended. The clock must have advanced.
+    pub(in crate::replica) fn handle_fenced(&mut self) {
+        let Some(result) = self.base.liveness.take_fence_result() else { return };
         let now = self.base.now();
         let fenced = self.base.liveness.end_fence(now);
         let peer = self.dispensable_voter().filter(|peer| Some(peer.id) == fenced).cloned();
@@ -42,6 +43,8 @@ impl Replica {
                     format!("{address} is fenced; this replica continues alone"),
                 );
             }
+            // The proof is no longer needed, as when that of the kernel came first.
+            (Ok(()), None) if fenced.is_some() => {}
             (Ok(()), None) => {
                 let text = "the fence command proves nothing: the peer has spoken meanwhile, or \
                             this replica was paused";
