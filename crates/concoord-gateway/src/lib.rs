@@ -23,7 +23,6 @@ mod console;
 mod endpoint;
 mod event_stream;
 mod history_route;
-mod idempotency_key;
 mod inventory;
 mod job_metrics;
 mod known_cluster;

@@ -9,9 +9,8 @@ use concoord_protocol::state_part::StatePart;
 use hyper::http::request::Parts;
 use serde_json::{Value as Json, json};
 
-use crate::idempotency_key::idempotency_key;
 use crate::problem::{Problem, ProblemKind};
-use crate::request::parameters;
+use crate::request::{header, parameters};
 use crate::tokens::TokenClient;
 
 /// Returns one page of objects. It is shorter than the limit only at the end.
@@ -105,8 +104,8 @@ pub(crate) async fn remove(
     let options = CallOptions { object, ..CallOptions::default() };
     let (client, method) = (&token_client.client, Operation::Remove.method());
     let arguments = Arguments::default();
-    let existed = match idempotency_key(head, token_client, timeout).await? {
-        Some(key) => client.call_once(&key, &options, method, &arguments, timeout).await?,
+    let existed = match header(head, "Idempotency-Key")? {
+        Some(key) => client.call_once(key, &options, method, &arguments, timeout).await?,
         None => client.call_as(&options, method, &arguments, timeout).await?,
     };
     Ok(json!({ "removed": existed == Value::Bool(true) }))

@@ -14,7 +14,6 @@ use serde_json::{Value as Json, json};
 use crate::calls::HttpCall;
 use crate::connections::HttpPeer;
 use crate::endpoint::{Endpoint, JsonEndpoint};
-use crate::idempotency_key::idempotency_key;
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
 use crate::request::{header, integers, parameters};
@@ -199,7 +198,7 @@ impl Gateway {
         };
         let classes = token_client.classes_with(class_and_method.0).await?;
         let call = HttpCall::parse(head, body, &classes, class_and_method)?;
-        let key = idempotency_key(head, token_client, self.config.timeout).await?;
+        let key = header(head, "Idempotency-Key")?.map(str::to_owned);
         call.run(token_client, session, key, self.config.timeout).await
     }
 
@@ -212,7 +211,7 @@ impl Gateway {
         let session = self.session_of(head, token_client).await?;
         let body = token_client.budget.read(head, body).await?;
         let call = HttpCall::parse_transaction(head, body, token_client).await?;
-        let key = idempotency_key(head, token_client, self.config.timeout).await?;
+        let key = header(head, "Idempotency-Key")?.map(str::to_owned);
         call.run(token_client, session, key, self.config.timeout).await
     }
 

@@ -172,9 +172,9 @@ def test_rate_limiter_tells_when_to_retry(api: Api) -> None:
     assert 90 < int(response.headers["Retry-After"]) <= 100
 
 
-def test_retry_may_have_another_order_of_keys_and_a_quoted_key(api: Api) -> None:
+def test_retry_may_have_another_order_of_keys(api: Api) -> None:
     first, second = {"z": [{"y": 1, "x": 2}], "a": 3}, {"a": 3, "z": [{"x": 2, "y": 1}]}
-    attempts = [(first, "k"), (second, "k"), (first, '"k"')]
+    attempts = [(first, "k"), (second, "k")]
     for args, key in attempts:
         described = api.ask("POST", "call/Mirror/describe?name=one", args, Idempotency_Key=key)
         assert described == repr(((), first, 1))
@@ -183,8 +183,9 @@ def test_retry_may_have_another_order_of_keys_and_a_quoted_key(api: Api) -> None
         key_of_all = key.replace("k", "all")
         results = api.ask("POST", "transaction", {"calls": calls}, Idempotency_Key=key_of_all)
         assert results == {"results": [repr(((), first, 1))]}
-    for key in '"remove"', "remove":
+    for key in '"remove"', '"remove"':
         assert api.ask("DELETE", "objects/Mirror?name=all", Idempotency_Key=key)["removed"]
+    assert not api.ask("DELETE", "objects/Mirror?name=all", Idempotency_Key="remove")["removed"]
     other = {"a": 3, "z": [{"x": 1, "y": 2}]}
     reused = api.ask("POST", "call/Mirror/describe?name=one", other, Idempotency_Key="k")
     assert reused == "422 key-reused"
