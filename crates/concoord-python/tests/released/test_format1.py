@@ -12,6 +12,7 @@ import pytest
 from replicas import HERE, THIS_BUILD, Replicas
 
 import concoord
+from concoord.exception import LimitError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -45,6 +46,8 @@ def check_contents(replicas: Replicas) -> None:
         for name, title in ("", "default"), ("old", "named"):
             shown = concoord.proxy_for(archive.Archive)(session=session, name=name).show()
             assert shown == ([(title, contents.DAY)], [title], False, "<DSemaphore count=3>", 0)
+        with pytest.raises(LimitError, match="count=2, not 3"):
+            contents.proxy("CountDownLatch", session=session, count=3).get_count()
         # The vote in the backup and this one are a majority.
         mesh = contents.proxy("MeshMembership", session=session)
         assert mesh.notify_failure("web", 3, "c") == (True, 4)
