@@ -226,7 +226,14 @@ def _install_time() -> None:
         setattr(time_module, f"{name}_ns", nanoseconds)
     patch: Any = time_module
     patch.clock_gettime, patch.clock_gettime_ns = seconds, nanoseconds
-    os.times = lambda: os.times_result((seconds(), 0.0, 0.0, 0.0, seconds()))
+    real_times = os.times
+
+    def times() -> os.times_result:
+        if is_version_1():
+            return real_times()
+        return os.times_result((seconds(), 0.0, 0.0, 0.0, seconds()))
+
+    os.times = times
     patch.gmtime = lambda secs=None: real["gmtime"](seconds() if secs is None else secs)
     patch.localtime = lambda secs=None: real["localtime"](seconds() if secs is None else secs)
     asctime, ctime = patch.asctime, patch.ctime
