@@ -66,6 +66,7 @@ def test_error_has_the_name_that_is_meant(folder, typed, end):
 
 def test_stored_code_may_have_a_module_that_is_no_identifier(folder):
     assert load_class("my-shop.Shop", is_local=False).__name__ == "Shop"
+    assert load_class("my-shop.Shop", is_hosted=True).__name__ == "Shop"
     del sys.modules["my-shop"]
 
 

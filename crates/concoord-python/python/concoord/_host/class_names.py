@@ -18,6 +18,11 @@ def is_class_name(text: str) -> bool:
     return len(parts) > 1 and parts[-1] != "py" and all(map(_is_name, parts))
 
 
+def is_dotted_name(text: str) -> bool:
+    """Return whether `importlib` can find a class by this name, as it can `my-shop.Shop`."""
+    return bool(re.fullmatch(r"\w[\w -]*(\.\w[\w -]*)*\.(?!py$)\w+", text))
+
+
 def class_name_error(text: str) -> str:
     """Return the error for a text that is not the name of a class."""
     module, name, folder = split(text)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord import _traceback
-from concoord._host.class_names import class_name_error, is_class_name
+from concoord._host.class_names import class_name_error, is_class_name, is_dotted_name
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -35,13 +35,13 @@ def add_current_folder() -> None:
             sys.path_importer_cache[str(folder)] = _SharedFolderFinder(folder)
 
 
-def load_class(name: str, *, is_local: bool = True) -> type:
+def load_class(name: str, *, is_local: bool = True, is_hosted: bool = False) -> type:
     """Import a class by its dotted name, from the module path or the current folder.
 
-    `is_local` is false if the cluster provides the files. Their names are not checked, since
-    release 2.0 has accepted modules such as `my-shop`.
+    `is_local` is false if the cluster provides the files. A hosted class may be in a module such
+    as `my-shop`: release 2.0 has accepted that, so clusters and backups have such names.
     """
-    if is_local and not is_class_name(name):
+    if is_local and not (is_class_name(name) or (is_hosted and is_dotted_name(name))):
         raise LoadError(class_name_error(name))
     module_name, _, class_name = name.rpartition(".")
     module = load_module(module_name, name, is_local=is_local)
