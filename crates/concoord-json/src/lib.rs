@@ -63,12 +63,14 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
     let json = parse(text, |error| {
         format!("the arguments are not valid JSON ({error}): write an array such as '[1, \"a\"]'")
     })?;
+    let written = text.trim_start_matches('\u{feff}').trim();
     let mut arguments = Arguments::default();
     match json {
         Json::Array(items) => arguments.positional = values(&items)?,
-        Json::Object(pairs) => arguments.keyword = named(&pairs)?,
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {
-            let text = quoted(&json.to_string());
+        // A large integer is parsed as an object, too.
+        Json::Object(pairs) if written.starts_with('{') => arguments.keyword = named(&pairs)?,
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Object(_) => {
+            let text = quoted(written);
             return Err(format!("the arguments must be an array or an object: write '[{text}]'"));
         }
     }
