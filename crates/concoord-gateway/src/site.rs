@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use hyper::HeaderMap;
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_MAX_AGE, HOST,
     HeaderValue, ORIGIN,
 };
 use hyper::http::uri::Authority;
-use hyper::{HeaderMap, Uri};
 
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
@@ -109,9 +109,5 @@ fn name_of(authority: &Authority) -> &str {
 }
 
 fn is_among(name: &str, names: &[String]) -> bool {
-    names.iter().any(|known| {
-        // An operator may have written the name as in a URL, with a scheme or a port.
-        let url = known.parse::<Uri>().ok();
-        url.as_ref().and_then(Uri::host).unwrap_or(known).eq_ignore_ascii_case(name)
-    })
+    names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use concoord_os::{Destination, folder_of};
+use concoord_os::{Destination, decode_text, folder_of};
 use tempfile::NamedTempFile;
 
 /// The name of the access key id, here and in the environment.
@@ -72,10 +72,9 @@ impl KeyFile {
     }
 
     fn text(&self) -> io::Result<String> {
-        match fs::read_to_string(&self.0) {
+        match fs::read(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            // Some editors begin a file with a byte order mark.
-            text => Ok(text?.trim_start_matches('\u{feff}').to_owned()),
+            bytes => Ok(decode_text(&bytes?)),
         }
     }
 }

@@ -151,8 +151,7 @@ impl FileRead for SystemAccess {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         let failed = |error| reqsign_core::Error::unexpected(format!("{path}: {error}"));
         let bytes = tokio::fs::read(path).await.map_err(failed)?;
-        // Some editors begin a file with a byte order mark.
-        Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+        Ok(concoord_os::decode_text(&bytes).into_bytes())
     }
 }
 
