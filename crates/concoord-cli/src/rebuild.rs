@@ -13,7 +13,7 @@ pub(crate) struct Options {
     /// The data folder of a stopped replica
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The data is sound, and another host restores a backup: name the folder replaced-N
+    /// Make room for a cluster that another host restores from a backup
     #[arg(long)]
     for_restore: bool,
 }

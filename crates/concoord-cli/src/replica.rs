@@ -322,13 +322,13 @@ pub(crate) fn check_spelling(class: &str) -> Result<(), Failure> {
 }
 
 /// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
-/// `-b`, this replica would create a cluster. `only_starts`: it ends instead of serving.
+/// `-b`, this replica would create a cluster. `no_serve`: it ends instead of serving.
 async fn serve(
     listener: tokio::net::TcpListener,
     config: ReplicaConfig,
     boot: Option<String>,
     may_create: bool,
-    only_starts: bool,
+    no_serve: bool,
 ) -> Result<(), Failure> {
     let address = config.advertise.clone();
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
@@ -355,7 +355,7 @@ async fn serve(
     let is_witness = config.object.witness;
     let on_serving = || {
         is_serving.set(true);
-        if only_starts {
+        if no_serve {
             started.notify_one();
         } else {
             report_serving(&address, is_witness);
@@ -371,7 +371,7 @@ async fn serve(
     match ended {
         Ok(reason) => {
             tracing::info!("{reason}");
-            if only_starts {
+            if no_serve {
                 return report_restored(is_serving.get());
             }
             Ok(())
