@@ -6,10 +6,6 @@ from typing import Any
 from concoord import readonly
 
 
-class EmptyError(IndexError, ValueError):
-    """The tree has no values."""
-
-
 class BinaryTree:
     """A set of values that can be compared. Equal values may occur several times.
 
@@ -45,12 +41,12 @@ class BinaryTree:
     @readonly
     def get_min(self) -> Any:
         """Return the least value; raise IndexError if the tree is empty."""
-        return self._value(0)
+        return self.values[0]
 
     @readonly
     def get_max(self) -> Any:
         """Return the greatest value; raise IndexError if the tree is empty."""
-        return self._value(-1)
+        return self.values[-1]
 
     @readonly
     def get_size(self) -> int:
@@ -58,6 +54,11 @@ class BinaryTree:
         return len(self.values)
 
     __len__ = get_size
+
+    @readonly
+    def __bool__(self) -> bool:
+        """Return True, even without items."""
+        return True
 
     @readonly
     def get_values(self) -> list[Any]:
@@ -68,8 +69,3 @@ class BinaryTree:
     def get_depth(self) -> int:
         """Return the number of levels."""
         return len(self.values).bit_length()
-
-    def _value(self, at: int) -> Any:
-        if not self.values:
-            raise EmptyError("the tree is empty")
-        return self.values[at]

@@ -59,6 +59,11 @@ class JobManager:
         return len(self.jobs)
 
     @readonly
+    def __bool__(self) -> bool:
+        """Return True, even without items."""
+        return True
+
+    @readonly
     def __contains__(self, job: Any) -> bool:
         """Return whether a job with its id exists."""
         return _id(job) in self.jobs

@@ -5,10 +5,6 @@ from typing import Any
 from concoord import readonly
 
 
-class NoSuchNodeError(KeyError, ValueError):
-    """The subdomain lacks the node."""
-
-
 class NameserverCoord:
     """The nodes of each subdomain, by type."""
 
@@ -24,9 +20,7 @@ class NameserverCoord:
             self.nodes[subdomain][nodetype] = [*nodes, node]
 
     def delnodefromsubdomain(self, subdomain: str, nodetype: object, node: object) -> None:
-        """Remove a node; raise KeyError if it does not exist."""
-        if node not in self.nodes[subdomain][nodetype]:
-            raise NoSuchNodeError(node)
+        """Remove a node; raise KeyError or ValueError if it does not exist."""
         self.nodes[subdomain][nodetype].remove(node)
 
     def updatesubdomain(self, subdomain: str, nodes: dict[Any, list[Any]]) -> None:

@@ -35,6 +35,11 @@ class Stack:
     __len__ = get_size
 
     @readonly
+    def __bool__(self) -> bool:
+        """Return True, even without items."""
+        return True
+
+    @readonly
     def get_stack(self) -> list[Any]:
         """Return the items, from the bottom to the top."""
         return list(self.items)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from concoord.exception import NoSuchMethodError
-
 if TYPE_CHECKING:
     from collections.abc import Generator
 
@@ -19,16 +17,10 @@ def example(name: str) -> type:
     return cls
 
 
-def with_truth(proxy: Any) -> None:
-    """Keep `if proxy:` working in a cluster that has stored the source of release 2.0."""
-
-    def has_items(self: Any) -> bool:
-        try:
-            return len(self) > 0
-        except NoSuchMethodError:
-            return True
-
-    proxy.__bool__ = has_items
+def with_truth(proxy: Any, cls: type) -> None:
+    """Make the proxy of an example true without a call. The source of 2.0 lacks `__bool__`."""
+    if cls.__name__ in EXAMPLES and cls.__module__.startswith("concoord.object."):
+        proxy.__bool__ = lambda _self: True
 
 
 def with_awaited_operators(proxy: Any, cls: type) -> Any:

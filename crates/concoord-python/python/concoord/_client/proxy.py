@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, SupportsI
 from concoord._argument_types import check_type
 from concoord._block import outside_of_block
 from concoord._client.batch import Batch
+from concoord._client.example_proxies import with_truth
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.source import Style, class_name, class_source
@@ -336,6 +337,7 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     # `pickle` looks for the class in the module that created it.
     module = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001
     proxy: ProxyType[T] = class_from(interface_of(cls), Proxy, module)
+    with_truth(proxy, cls)
     return proxy
 
 
