@@ -581,7 +581,7 @@ def test_hooks_that_remove_each_other_run_once() -> None:
 
 def test_reset_leaves_an_object_although_its_hook_removes_the_old_one() -> None:
     objects = LocalObjects(Twin)
-    for name, other in "ab", "ba":
+    for name, other in ("a", "b"), ("b", "a"):
         objects.get(Twin, name).pair(other)
     objects.get(Twin, "a").__concoordinit__()
     assert objects.names(Twin) == ["a"]
