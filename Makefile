@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -20,6 +20,7 @@ help:
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
 	@echo 'make bench-events               events per second for 1,000 readers, beside watches'
+	@echo 'make bench-export               memory of an export of 100,000 and 1,000,000 objects under load'
 	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
 	@echo 'make bench-sleeping-jobs        memory and speed with 100,000 and 1,000,000 sleeping jobs'
 	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
@@ -97,6 +98,11 @@ bench-events:
 	@scripts/venv build.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_events.py $(OPTIONS)
+
+bench-export:
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_export.py --program .venv/bin/concoord $(OPTIONS)
 
 bench-jobs:
 	@scripts/packages

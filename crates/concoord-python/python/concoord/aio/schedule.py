@@ -53,7 +53,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | Proxy | None = None,
         *,

@@ -56,7 +56,7 @@ class Schedule(BaseSchedule[None], Proxy):
     def __init__(
         self,
         bootstrap: str = "",
-        timeout: float = 60,
+        timeout: Duration = 60,
         name: str = "",
         session: Session | None = None,
         *,
