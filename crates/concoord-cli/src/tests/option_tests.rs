@@ -100,7 +100,9 @@ fn each_address_to_listen_on_may_be_a_name() {
     let is_address = |option: &Arg| {
         has_type::<SocketAddr>(option) || has_type::<IpAddr>(option) || mentions(option, &["addr"])
     };
-    let addresses: Vec<_> = options().into_iter().filter(|(_, it)| is_address(it)).collect();
+    // `--resolver` is the address of another program.
+    let listens = |option: &Arg| is_address(option) && option.get_long() != Some("resolver");
+    let addresses: Vec<_> = options().into_iter().filter(|(_, it)| listens(it)).collect();
     assert!(addresses.len() > 3, "{}", addresses.len());
     for (name, option) in &addresses {
         let (accepted, refused): (&[_], &[_]) = if value_name(option) == "ADDRESS:PORT" {
