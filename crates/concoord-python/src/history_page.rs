@@ -1,7 +1,6 @@
 //! Converts a page of the history, and finds a better one. `_client/history_records.py` has the classes.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
 
 use concoord::{Error, history};
 use concoord_protocol::history::{Kept, Record, Status};
@@ -36,35 +35,17 @@ impl OtherReplicas {
         history::OtherReplicas::may_help(&query(arguments), &read(page))
     }
 
-    /// Ends the sessions with other replicas, unless a page is being read.
-    fn disconnect(&self) {
-        let Ok(mut others) = self.0.try_lock() else { return };
-        others.disconnect();
-    }
-
-    /// Returns the best page that arrives within `timeout` seconds.
-    #[pyo3(signature = (arguments, page, timeout, /))]
+    /// Returns the best page that there is.
+    #[pyo3(signature = (arguments, page, /))]
     fn improve<'py>(
         &self,
         py: Python<'py>,
         arguments: Arguments,
         page: Option<&[u8]>,
-        timeout: f64,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (query, own) = (query(arguments), read(page).ok());
-        let started = Instant::now();
-        let best = interruptible(py, |interrupted| {
-            // A signal is reported only once.
-            let mut has_stopped = false;
-            let mut stops = || {
-                has_stopped =
-                    has_stopped || interrupted() || started.elapsed().as_secs_f64() > timeout;
-                has_stopped
-            };
-            let mut others = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let better = others.better_page_until(&query, own.as_ref(), &mut stops);
-            drop(others);
-            Ok(better.or(own))
+        let (query, read) = (query(arguments), read(page));
+        let best = interruptible(py, |_| {
+            Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).improve(&query, read).ok())
         })?;
         Decoder::Lenient.object(py, &best.map_or(Value::None, |page| page.to_value()))
     }

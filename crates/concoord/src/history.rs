@@ -47,16 +47,8 @@ impl Client {
     /// # Errors
     /// [`Error::Raised`] if the replica [keeps no history](is_no_history). See [`Error`] for others.
     pub fn history(&self, query: &Query) -> Result<Page, Error> {
-        self.history_until(query, &mut || false)
-    }
-
-    fn history_until(
-        &self,
-        query: &Query,
-        interrupted: &mut dyn FnMut() -> bool,
-    ) -> Result<Page, Error> {
         let (options, timeout) = (options_for(&ObjectName::default()), self.options().timeout);
-        page_of(self.call_as(&options, METHOD, &query.to_arguments(), timeout, interrupted))
+        page_of(self.call_as(&options, METHOD, &query.to_arguments(), timeout, &mut || false))
     }
 
     /// Returns what completes the pages of [`Client::history`] from other replicas.

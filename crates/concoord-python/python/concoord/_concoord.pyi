@@ -255,12 +255,8 @@ class OtherReplicas:
     @staticmethod
     def may_help(arguments: tuple[Any, ...], page: bytes | None, /) -> bool:
         """Return whether they may have more than this page, which is `None` without a history."""
-    def disconnect(self) -> None:
-        """End the sessions with other replicas, unless a page is being read."""
-    def improve(
-        self, arguments: tuple[Any, ...], page: bytes | None, timeout: float, /
-    ) -> bytes | None:
-        """Return the best page that arrives within `timeout` seconds."""
+    def improve(self, arguments: tuple[Any, ...], page: bytes | None, /) -> bytes | None:
+        """Return the best page that there is."""
 
 @final
 class Records:

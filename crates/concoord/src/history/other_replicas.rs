@@ -71,43 +71,19 @@ impl OtherReplicas {
     /// Returns another replica's page, if its history covers `page` and goes further back, or has
     /// records that `page` reports as lost.
     pub fn better_page(&mut self, query: &Query, page: Option<&Page>) -> Option<Page> {
-        self.better_page_until(query, page, &mut || false)
-    }
-
-    /// Like [`Self::better_page`], but waits for no page once `interrupted` returns true.
-    pub fn better_page_until(
-        &mut self,
-        query: &Query,
-        page: Option<&Page>,
-        interrupted: &mut dyn FnMut() -> bool,
-    ) -> Option<Page> {
         if self.asked_at.is_none_or(|at| at.elapsed() > ANSWER_LIFETIME) {
             self.answers = self.ask();
             self.asked_at = Some(Instant::now());
         }
         let mut answers = self.answers.clone();
         answers.retain(|(_, address)| page.is_none_or(|it| it.replica != address.to_string()));
-        choose(&answers, query, page, |address| self.read(address, query, &mut *interrupted))
+        choose(&answers, query, page, |address| self.read(address, query))
     }
 
-    /// Ends the sessions with other replicas. What these have said about their history is kept.
-    pub fn disconnect(&mut self) {
-        self.clients.clear();
-    }
-
-    fn read(
-        &mut self,
-        address: &Address,
-        query: &Query,
-        interrupted: &mut dyn FnMut() -> bool,
-    ) -> Option<Page> {
-        if interrupted() {
-            return None;
-        }
+    fn read(&mut self, address: &Address, query: &Query) -> Option<Page> {
         let connect = || client_of(&self.bootstrap, address, PAGE_TIMEOUT);
-        let client = self.clients.entry(address.clone()).or_insert_with(connect);
-        let result = client.history_until(query, interrupted);
-        if result.as_ref().is_err_and(|error| *error != Error::Interrupted) {
+        let result = self.clients.entry(address.clone()).or_insert_with(connect).history(query);
+        if result.is_err() {
             self.clients.remove(address);
             // The next page must not wait for it again.
             self.answers.retain(|(_, it)| it != address);

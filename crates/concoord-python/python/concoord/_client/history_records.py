@@ -8,7 +8,6 @@ import math
 import re
 import sys
 import time
-import weakref
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal
@@ -35,9 +34,6 @@ FOLLOW_SECONDS = 0.2
 
 AGE_SECONDS_MAX = 1e9
 EPOCH = datetime.fromtimestamp(0, timezone.utc)
-
-_other_replicas: weakref.WeakKeyDictionary[Client, OtherReplicas] = weakref.WeakKeyDictionary()
-"""The queries of a client share what the other replicas have said about their history."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,8 +116,7 @@ class History:
             raise ValueError(message)
         self.complete_since = self.complete_until = None
         self._client = client.without_object()
-        self._others = _other_replicas.setdefault(client, OtherReplicas(client))
-        weakref.finalize(self, self._others.disconnect).atexit = False
+        self._others = OtherReplicas(client)
         self._selection = (*selection, _milliseconds("since", since), _milliseconds("until", until))
         self._before: str | None = None
         self._after = START if after is None and follow else after
@@ -141,7 +136,7 @@ class History:
             with _reading() as reading:
                 reading.page = self._client.call(READ, *arguments)
             if self._others.may_help(arguments, reading.page):
-                reading.page = self._others.improve(arguments, reading.page, self._client.timeout)
+                reading.page = self._others.improve(arguments, reading.page)
             self._advance(reading)
         if not self._page:
             raise StopIteration
@@ -164,7 +159,7 @@ class History:
                 reading.page = await call(self._client, READ, arguments, {})
             if self._others.may_help(arguments, reading.page):
                 reading.page = await asyncio.to_thread(
-                    self._others.improve, arguments, reading.page, self._client.timeout
+                    self._others.improve, arguments, reading.page
                 )
             # Another task may have read the same page meanwhile.
             if arguments == self._arguments():
