@@ -456,19 +456,17 @@ def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
     assert asked(spawn(), "second")[0] == 1
 
 
-def test_grace_lets_the_running_step_end_and_begins_no_other(jobs, caplog):
+def test_worker_logs_its_start_its_hand_back_and_its_stop(jobs, caplog):
     caplog.set_level("INFO", "concoord.jobs")
     is_running = threading.Event()
 
     @jobs.task
     def slow(job):
-        job.step("a", lambda: is_running.set() or until(lambda: "waits up to" in caplog.text))
-        job.step("b", int)
+        job.step("a", lambda: is_running.set() or until(lambda: "has stopped" in caplog.text))
 
     handle = slow.start()
-    with jobs.worker(grace="1m"):
+    with jobs.worker():
         is_running.wait()
-    assert [it["name"] for it in jobs.show(handle.id)["steps"]] == ["a"]
     assert outcomes(jobs, handle) == ["handed_back"]
     for text in "starts with the tasks slow", "handed back 1 of its jobs", "has stopped":
         assert text in caplog.text

@@ -77,8 +77,6 @@ class BaseJob:
         self._used: set[str] = set()
         self._has_left = False
         """Whether the job is no longer with this worker."""
-        self._is_leaving = False
-        """Whether the worker stops, and so lets no further step begin."""
 
     @property
     def step_key(self) -> str:
@@ -92,9 +90,6 @@ class BaseJob:
     def _begin(self, name: str, kind: str) -> bool:
         """Reserve the name of a step. Return whether the step is stored."""
         self._check_held()
-        if self._is_leaving and kind == "step":
-            message = f"the worker of {self!r} stops"
-            raise JobInterrupted(message)
         check_name("the name of a step", name)
         if name in self._used:
             message = (

@@ -27,7 +27,6 @@ from concoord import _records, _traceback
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._concoord import decode
-from concoord._duration import Duration, to_seconds
 from concoord._jobs.attempt import PASSING, RETRY_SECONDS, AsyncJob, Job, encoded_result, log
 from concoord.exception import ClosedError, ConcoordError, FatalJobError, JobInterrupted
 from concoord.object.jobs import COUNT_MAX
@@ -51,10 +50,8 @@ Outcome = bytes | BaseException
 class Worker:
     """Runs the tasks of a proxy."""
 
-    def __init__(self, jobs: Registry, concurrency: int, grace: Duration = 0) -> None:
-        """Prepare to run so many jobs at once. At the stop, steps have `grace` to end."""
-        self._grace = to_seconds("grace", grace)
-        check_number("grace", self._grace)
+    def __init__(self, jobs: Registry, concurrency: int) -> None:
+        """Prepare to run so many jobs at once."""
         check_number("concurrency", concurrency, 1, COUNT_MAX)
         if not jobs.tasks:
             message = f"{jobs!r} has no tasks: define them with @jobs.task before a worker starts"
@@ -82,28 +79,17 @@ class Worker:
         taking = asyncio.create_task(self._take_forever())
         taking.add_done_callback(self._end)
         try:
-            try:
-                error = await asyncio.wrap_future(self._stopped)
-            finally:
-                taking.cancel()
-                await self._let_steps_end()
+            error = await asyncio.wrap_future(self._stopped)
             if error is not None and not isinstance(error, ClosedError):
                 raise error
         finally:
             for job in self._running.values():
                 job._has_left = True
-            for each in self._running:
+            for each in (taking, *self._running):
                 each.cancel()
             self._threads.close()
             await self._hand_back(taking)
             log.info("the worker %s has stopped", self._name)
-
-    async def _let_steps_end(self) -> None:
-        if self._grace and self._running:
-            for job in self._running.values():
-                job._is_leaving = True
-            log.info("the worker %s waits up to %g s for its steps", self._name, self._grace)
-            await asyncio.wait(list(self._running), timeout=self._grace)
 
     async def _hand_back(self, taking: asyncio.Task[None]) -> None:
         try:
@@ -175,8 +161,6 @@ class Worker:
             if not work.done():
                 # The job counts the attempt by its own timer. A thread ends at its next step.
                 log.error("%r has passed its time limit of %g s", job, task.policy.time_limit)
-            elif job._is_leaving and not isinstance(work.result(), bytes | Exception):
-                pass  # `JobInterrupted`, alone or in a group: the job is handed back
             elif not job._has_left:
                 with contextlib.suppress(JobInterrupted):
                     await _report(job, work.result())
@@ -270,7 +254,7 @@ class _Threads:
             work()
 
 
-def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY, grace: Duration = 0) -> None:
+def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     """Run a worker until SIGTERM or SIGINT, which only the main thread gets, or until `close`."""
     is_main = threading.current_thread() is threading.main_thread()
     numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
@@ -286,7 +270,7 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY, grace: Dura
     os.register_at_fork(after_in_child=restore)
 
     async def run() -> None:
-        worker = Worker(jobs, concurrency, grace)
+        worker = Worker(jobs, concurrency)
         for number in numbers:
             asyncio.get_running_loop().add_signal_handler(number, worker.stop)
         await worker.run()
@@ -298,9 +282,9 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY, grace: Dura
 
 
 @contextlib.contextmanager
-def in_thread(jobs: Registry, concurrency: int, grace: Duration) -> Iterator[None]:
+def in_thread(jobs: Registry, concurrency: int) -> Iterator[None]:
     """Run a worker during a `with` block. Its end raises the error that has stopped the worker."""
-    worker, errors = Worker(jobs, concurrency, grace), []
+    worker, errors = Worker(jobs, concurrency), []
 
     def run() -> None:
         try:

@@ -149,16 +149,14 @@ class Jobs(
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    async def run_forever(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> None:
+    async def run_forever(self, concurrency: int = CONCURRENCY) -> None:
         """Run so many jobs at once in this event loop. A cancellation hands them back."""
-        await Worker(self, concurrency, grace).run()
+        await Worker(self, concurrency).run()
 
     @contextlib.asynccontextmanager
-    async def worker(
-        self, concurrency: int = CONCURRENCY, *, grace: Duration = 0
-    ) -> AsyncIterator[None]:
+    async def worker(self, concurrency: int = CONCURRENCY) -> AsyncIterator[None]:
         """Run jobs in the background during an `async with` block. Its end hands them back."""
-        worker = Worker(self, concurrency, grace)
+        worker = Worker(self, concurrency)
         running = asyncio.create_task(logged(worker))
         try:
             yield

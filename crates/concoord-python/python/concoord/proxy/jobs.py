@@ -170,17 +170,14 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    def run_forever(self, concurrency: int = CONCURRENCY, *, grace: Duration = 0) -> None:
+    def run_forever(self, concurrency: int = CONCURRENCY) -> None:
         """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.
 
         Outside of the main thread, it runs until the proxy is closed. Failures and the loss of
-        contact with the cluster are logged to `concoord.jobs`. Steps that are running at the end
-        have `grace` to finish.
+        contact with the cluster are logged to `concoord.jobs`.
         """
-        run_until_signal(self, concurrency, grace)
+        run_until_signal(self, concurrency)
 
-    def worker(
-        self, concurrency: int = CONCURRENCY, *, grace: Duration = 0
-    ) -> AbstractContextManager[None]:
+    def worker(self, concurrency: int = CONCURRENCY) -> AbstractContextManager[None]:
         """Run jobs in the background during a `with` block. Its end hands them back."""
-        return in_thread(self, concurrency, grace)
+        return in_thread(self, concurrency)
