@@ -54,7 +54,6 @@ class Expected:
     worker: str = ""
     used: int = 0
     awaited: str | None = None
-    kinds: dict = dataclasses.field(default_factory=dict)
     result: bytes | None = None
     steps: dict = dataclasses.field(default_factory=dict)
     signals: dict = dataclasses.field(default_factory=dict)
@@ -148,7 +147,7 @@ class World:
                 signal = self.queue.suspend(name, token, step, kind == "wait", seconds)
                 assert signal == (job.signals.get(step) if is_held and kind == "wait" else None)
                 if is_held:
-                    job.steps[step], job.kinds[step] = signal, kind
+                    job.steps[step] = signal
                 if is_held and signal is None:
                     job.awaited = step
                     state = "sleeping" if kind == "sleep" else "waiting"
@@ -196,9 +195,6 @@ class World:
                 job.awaited = None
                 job.enter("cancelled", self.now + KEEP)
             case "retry":
-                for step, result in list(job.steps.items())[-1:]:
-                    if job.state == "dead" and result is None and job.kinds[step] == "wait":
-                        del job.steps[step]
                 job.used = 0
                 job.enter("ready")
             case "delete":
@@ -326,15 +322,14 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(objects):
 
 
 @pytest.mark.parametrize("has_gone_on", [False, True])
-def test_retry_waits_again_for_a_signal_unless_a_step_has_followed(objects, has_gone_on):
+def test_retry_waits_again_for_a_signal_only_if_the_job_died_of_its_time_out(objects, has_gone_on):
     queue = objects.get(Jobs)
     queue.start("task", id="job")
     queue.suspend("job", take(queue)[0]["token"], "approval", True, 1)
     objects.advance(2)
     token = take(queue)[0]["token"]
-    if has_gone_on:
-        queue.store_step("job", token, "refund", encode(None), 0)
-    queue.fail("job", token, "TimeoutError", "", True)
+    missed = "TimeoutError: the signal 'approval' has not come in time"
+    queue.fail("job", token, "OSError: the bank is down" if has_gone_on else missed, "", True)
     assert queue.retry("job")
     assert queue.signal("job", "approval", 1) is not has_gone_on
     assert ("approval" in take(queue)[0]["steps"]) is has_gone_on

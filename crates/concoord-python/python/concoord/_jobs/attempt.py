@@ -119,6 +119,7 @@ class BaseJob:
         """Return a copy of the result, so that the first attempt gets what later ones get."""
         kind, result = self._stored[name]
         if kind == "signal" and result is None:
+            # `StoredJob.retry` recognizes this text.
             message = f"the signal {name!r} has not come in time"
             raise TimeoutError(message)
         return None if result is None else decode(result)

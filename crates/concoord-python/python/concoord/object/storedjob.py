@@ -40,6 +40,9 @@ STATES = (READY, RUNNING, SLEEPING, WAITING, *FINISHED)
 FAILED, LOST, TIMED_OUT = "failed", "lost", "timed_out"
 """The outcomes that use up an attempt."""
 
+MISSED = "TimeoutError: the signal "
+"""The start of the error of an attempt that has not caught the time-out of `wait_for`."""
+
 NAME_BYTES_MAX = 255
 JOB_BYTES_MAX = 3 << 20
 """Limit for all values of a job together. A worker gets them in one reply."""
@@ -224,8 +227,8 @@ class StoredJob:
         """Give a dead or cancelled job all its attempts again. It keeps its steps."""
         if self.state not in (DEAD, CANCELLED):
             return None
-        if self.state == DEAD and self.steps:
-            # Only the last step: later ones may depend on a time-out.
+        # If the task has caught a time-out, its later steps may have had effects.
+        if self.state == DEAD and self.steps and (self._last_error() or "").startswith(MISSED):
             name, step = next(reversed(self.steps.items()))
             if step["kind"] == "signal" and step["result"] is None:
                 self._forget_wait(name)
