@@ -32,7 +32,11 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Failure {
     let python = python::choose(options.python.as_deref(), installed.as_deref());
     // Unlike hosted classes, tasks are ordinary programs, and keep the credentials of this process.
     let mut command = Command::new(&python);
-    command.args(python_process::arguments("concoord._tools.job_worker"));
+    // A client is named after its first argument that is no option. With the code attached to `-c`,
+    // that is `MODULE:JOBS`.
+    let [mut flag, code] = python_process::arguments("concoord._tools.job_worker");
+    flag.push(code);
+    command.arg(flag);
     command.args([&options.jobs, &options.concurrency.to_string()]).args(&options.boot);
     let error = command.exec();
     let name = python.display();

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import sys
 
 from concoord._host import class_names
@@ -33,11 +32,6 @@ def find_jobs(module_name: str, variable: str) -> Registry:
 
 def main() -> int:
     """Run the command with the arguments `MODULE:JOBS CONCURRENCY [BOOT]`. Return the exit code."""
-    if sys.orig_argv[1] == "-c":
-        # A client is named after the first argument that is no option, unless `-c` stands alone.
-        # So with the code attached to `-c`, the history shows `MODULE:JOBS` and not `python3`.
-        python, _, code, *words = sys.orig_argv
-        os.execv(sys.executable, [python, f"-c{code}", *words])  # noqa: S606 - this program
     _, target, concurrency, *boot = sys.argv
     module_name, _, variable = target.partition(":")
     is_path = "/" in module_name or module_name.endswith(".py") or not module_name.split(".")[0]
