@@ -5,7 +5,7 @@
 //! stays with the old one while a member of that answers. Nor does it follow a new cluster, whose
 //! fencing tokens start again.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use concoord::tokio::status_of;
@@ -18,20 +18,27 @@ use crate::problem::{Problem, ProblemKind};
 /// How long a member of the old cluster may take to show that it still runs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last view that the gateway has seen when it connected.
 #[derive(Default)]
-pub(crate) struct KnownCluster(RefCell<Option<View>>);
+pub(crate) struct KnownCluster {
+    /// The last view that the gateway has seen when it connected.
+    view: RefCell<Option<View>>,
+    /// The last other cluster that was new. Its epoch rises, too, if a member continues alone.
+    new: Cell<Option<ClusterId>>,
+}
 
 impl KnownCluster {
     /// Makes the cluster of this view the served one, if it is the first, or may replace that.
     pub(crate) async fn follow(&self, found: View, bootstrap: &Bootstrap) -> Result<(), Problem> {
-        let known = self.0.borrow().clone();
+        let known = self.view.borrow().clone();
         if let Some(old) = known.filter(|it| it.cluster != found.cluster) {
+            // A restore always raises the epoch.
+            if found.recovery_epoch == 0 {
+                self.new.set(Some(found.cluster));
+            }
             if is_running(&old, bootstrap).await {
                 return Err(two_clusters(old.cluster, found.cluster));
             }
-            // A restore always raises the epoch.
-            if found.recovery_epoch == 0 {
+            if self.new.get() == Some(found.cluster) {
                 return Err(ProblemKind::Unavailable.with(format!(
                     "cluster {} is new, and lacks the data of cluster {}: restart the gateway to \
                      serve it",
@@ -40,7 +47,7 @@ impl KnownCluster {
             }
             tracing::warn!("cluster {} has replaced cluster {}", found.cluster, old.cluster);
         }
-        self.0.replace(Some(found));
+        self.view.replace(Some(found));
         Ok(())
     }
 }

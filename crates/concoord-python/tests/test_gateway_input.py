@@ -277,6 +277,7 @@ def test_gateway_does_not_follow_a_new_cluster() -> None:
             assert (response.status, "restart the gateway" in str(problem)) == (503, True)
 
 
+@pytest.mark.long
 def test_gateway_follows_a_restored_cluster_once_the_old_one_is_gone(tmp_path: Path) -> None:
     add = "POST", "call/Counter/increment_and_get"
     with Cluster() as old, Cluster() as new:
