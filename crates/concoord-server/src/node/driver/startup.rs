@@ -159,8 +159,9 @@ async fn restore(
     migrated.await.map(Some).map_err(|error| {
         RunError::Stopped(match aside {
             Some(aside) => format!(
-                "{error}\nThe earlier data is in {}. To go back to it, delete the files beside that \
-                 folder, and move its files there",
+                "{error}\nThe earlier data is in {}. To go back, delete everything in the data \
+                 folder except such folders of earlier data. Then move the content of this one \
+                 into the data folder",
                 aside.display()
             ),
             None => error.to_string(),
