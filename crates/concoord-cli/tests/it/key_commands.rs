@@ -191,7 +191,7 @@ fn mistakes_that_would_leave_a_credential_valid_or_lose_a_key_are_errors() {
 fn paths_variables_and_json_are_read_as_people_write_them() {
     let files = Files::new();
     let (key, audit) = (files.path("R&D/keys"), files.path("audit"));
-    let padded = [("CONCOORD_LOG", "\"warn, concoord_core=info\"\r"), ("CONCOORD_DNS", "::1,\r")];
+    let padded = [("CONCOORD_LOG", "\"warn, concoord_server=info\"\r"), ("CONCOORD_DNS", "::1,\r")];
     let host = Host::with(padded.map(|(name, value)| (name.into(), value.into())).into());
     let replica = host.start(&["--key", &key, "--audit-log", &audit]);
     assert!(replica.log().contains("NEW CLUSTER"), "{}", replica.log());
