@@ -96,7 +96,7 @@ pub(crate) fn refusal(status: StatusCode, body: &str) -> RequestError {
     let what = if code.is_empty() { status.to_string() } else { format!("{code} ({message})") };
     let text = format!("Route 53 answered {what}: {advice}");
     match code.as_str() {
-        "InvalidChangeBatch" => RequestError::InvalidBatch(text),
+        "InvalidChangeBatch" | "InvalidInput" => RequestError::InvalidBatch(text),
         "Throttling" | "PriorRequestNotComplete" => RequestError::Temporary(text),
         _ if status.is_server_error() => RequestError::Temporary(text),
         _ => RequestError::Lasting(text),
