@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::value::{Exception, Value};
-use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
 use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
 use super::tracker::{self, Tracker};
+use super::version1;
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Container, ListedItem, SavedItem, Seconds};
 use crate::object::{Context, ItemChange, Items, Output};
@@ -55,7 +55,7 @@ impl ItemStore for ByDueTime {
         let due = match call.seconds(1)? {
             None => context.step.clock_ms,
             Some(Seconds::Ms(ms)) => context.after(ms),
-            Some(Seconds::Forever) if call.version >= Version::V2 => {
+            Some(Seconds::Forever) if version1::names_longest_delay(call.version) => {
                 let words = "'delay' must be at most 1000000000 seconds: it is a duration, not a \
                              point in time";
                 return Err(Exception::builtin("ValueError", words));

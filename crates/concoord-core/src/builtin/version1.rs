@@ -6,3 +6,8 @@ use concoord_protocol::version::Version;
 pub(super) fn distinguishes_spellings(version: Version) -> bool {
     version < Version::V2
 }
+
+/// Whether the error for too long a delay says so. Version 1 calls it negative.
+pub(super) fn names_longest_delay(version: Version) -> bool {
+    version >= Version::V2
+}

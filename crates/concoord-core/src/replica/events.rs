@@ -120,7 +120,7 @@ pub enum Event {
     /// The kernel reports the end of a process that [`Action::WatchProcess`] named. This proves its death.
     PeerDead(ReplicaId, Process),
     /// The command that [`Replica::begin_fence`](super::Replica::begin_fence) asked for has ended.
-    Fenced(Result<(), String>),
+    Fenced(Result<(), ExternalError>),
     /// No connection to this address was possible. The flag is true if the host refused it, since
     /// nothing listens there.
     Unreached(Address, bool),

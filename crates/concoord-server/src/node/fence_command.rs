@@ -42,7 +42,7 @@ pub(crate) async fn fence_when_needed(spec: FenceSpec, replica: ReplicaHandle, i
             Err(io::Error::other(format!("it took more than {:?}, and was killed", spec.timeout)))
         });
         // As an event, it follows all that the peer has sent until now.
-        inbox.post(Event::Fenced(result.map_err(|error| error.to_string())));
+        inbox.post(Event::Fenced(result.map_err(|error| error.to_string().into())));
     }
 }
 

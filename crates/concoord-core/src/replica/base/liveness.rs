@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use concoord_protocol::error::ExternalError;
 use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::view::{Member, Process, ReplicaId, View};
 
@@ -46,7 +47,7 @@ pub(crate) struct Liveness {
     /// The member for which the fence command runs, as long as it has shown no sign of life.
     fencing: Option<ReplicaId>,
     /// How the fence command has ended, until the next turn.
-    fence_result: Option<Result<(), String>>,
+    fence_result: Option<Result<(), ExternalError>>,
     /// When the last fence command, or the last pause of this replica, has ended.
     fence_ended: Duration,
     /// When this replica last had contact with a leader.
@@ -82,11 +83,11 @@ impl Liveness {
     }
 
     /// Keeps the result of the fence command for the turn: only that notices a pause.
-    pub(crate) fn set_fence_result(&mut self, result: Result<(), String>) {
+    pub(crate) fn set_fence_result(&mut self, result: Result<(), ExternalError>) {
         self.fence_result = Some(result);
     }
 
-    pub(crate) const fn take_fence_result(&mut self) -> Option<Result<(), String>> {
+    pub(crate) const fn take_fence_result(&mut self) -> Option<Result<(), ExternalError>> {
         self.fence_result.take()
     }
 

@@ -195,7 +195,7 @@ impl World {
     }
 
     pub(crate) fn end_fence(&mut self, node: usize, result: Result<(), String>) {
-        self.step_replica(node, Event::Fenced(result));
+        self.step_replica(node, Event::Fenced(result.map_err(Into::into)));
     }
 
     pub(crate) fn pause(&mut self, node: usize, time: Time) {
