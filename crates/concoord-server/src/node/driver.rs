@@ -4,7 +4,7 @@
 //! driver also owns the components that these actions concern: clients, peers, processes and the
 //! worker. Their tasks end with it.
 
-mod disk;
+mod durability;
 mod name_lookup;
 mod performing;
 mod startup;
@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
-use self::disk::Disk;
+use self::durability::Disk;
 use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;

@@ -5,7 +5,7 @@ use concoord_core::replica::Action;
 use concoord_protocol::view::{Member, Role, View};
 use serde_json::{Value as Json, json};
 
-use super::disk::Disk;
+use super::durability::Disk;
 use super::{Driver, End};
 use crate::fail_point::{before_action, maybe_abort};
 use crate::history::History;

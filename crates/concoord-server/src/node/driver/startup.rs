@@ -14,7 +14,7 @@ use concoord_protocol::code::Code;
 use concoord_protocol::view::Member;
 
 use super::Driver;
-use super::disk::{Disk, random};
+use super::durability::{Disk, random};
 use super::name_lookup::look_up;
 use crate::fail_point::maybe_abort;
 use crate::history::HistoryReaders;
