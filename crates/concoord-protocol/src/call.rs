@@ -61,6 +61,35 @@ impl Origin {
     }
 }
 
+/// An [`Origin`] that is encoded once, for all calls of its session. The default is an unknown one.
+///
+/// Each call has it, so a worker needs no table of sessions, whichever calls it repeats or skips.
+/// The worker decodes it only if a method asks for its caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncodedOrigin(Bytes);
+
+impl EncodedOrigin {
+    /// Encodes the parts that methods see.
+    #[must_use]
+    pub fn new(Origin { client_name, host, program, .. }: &Origin) -> Self {
+        let encoded = postcard::to_stdvec(&(client_name, host, program));
+        Self(encoded.expect("encoding into memory can't fail").into())
+    }
+
+    /// Returns the encoding.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns these parts; `None` for an unknown origin.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Origin> {
+        let (client_name, host, program) = postcard::from_bytes(bytes).ok()?;
+        Some(Origin { host, program, client_name, ..Origin::default() })
+    }
+}
+
 /// A connection of a client to one replica. Other replicas may use the same number for another
 /// connection. A newer connection has a greater number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

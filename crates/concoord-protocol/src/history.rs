@@ -13,8 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::kept::{KEPT_BYTES_MAX, Kept, OMISSION};
-use crate::call::{CallId, Origin, Outcome, SessionId};
-use crate::message::EncodedOrigin;
+use crate::call::{CallId, EncodedOrigin, Origin, Outcome, SessionId};
 use crate::operation::Operation;
 use crate::value::{Exception, Value, shortened};
 

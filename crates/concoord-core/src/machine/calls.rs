@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use concoord_protocol::call::{Call, IdempotencyKey, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{Call, EncodedOrigin, IdempotencyKey, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::events;
 use concoord_protocol::json_mark::without_mark;
-use concoord_protocol::message::{EncodedOrigin, HostedStep, MethodCall, Query};
+use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::Search;
 use concoord_protocol::state_part::StatePart;

@@ -14,9 +14,9 @@ mod record_order;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
+use concoord_protocol::call::{CallId, EncodedOrigin, Outcome, Refusal, SessionId};
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Kind, Note, Status, encode, split};
-use concoord_protocol::message::{EncodedOrigin, HostedStep, StepProgress};
+use concoord_protocol::message::{HostedStep, StepProgress};
 
 use self::record_order::{Entry, Numbered, RecordOrder};
 use super::state::State;

@@ -61,12 +61,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_protocol::call::{Call, Origin, Outcome, Refusal, SessionId};
+use concoord_protocol::call::{Call, EncodedOrigin, Origin, Outcome, Refusal, SessionId};
 use concoord_protocol::limits::{
     CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
     SESSION_REPLY_BYTES_MAX, SESSIONS_MAX,
 };
-use concoord_protocol::message::EncodedOrigin;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::records::{Kind, Loading, Saving};

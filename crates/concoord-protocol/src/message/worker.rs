@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{CallId, Guard, ObjectName, Origin, Outcome, SessionId};
+use crate::call::{CallId, EncodedOrigin, Guard, ObjectName, Outcome, SessionId};
 use crate::classes::ClassList;
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
@@ -240,36 +240,8 @@ impl MethodCall {
     /// Returns the bytes that the origin and the guard add.
     #[must_use]
     pub fn context_bytes(&self) -> usize {
-        self.origin.0.len() + self.guard.as_ref().map_or(0, |guard| guard.object.name.len())
-    }
-}
-
-/// An [`Origin`] that is encoded once, for all calls of its session. The default is an unknown one.
-///
-/// Each call has it, so a worker needs no table of sessions, whichever calls it repeats or skips.
-/// The worker decodes it only if a method asks for its caller.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EncodedOrigin(Bytes);
-
-impl EncodedOrigin {
-    /// Encodes the parts that methods see.
-    #[must_use]
-    pub fn new(Origin { client_name, host, program, .. }: &Origin) -> Self {
-        let encoded = postcard::to_stdvec(&(client_name, host, program));
-        Self(encoded.expect("encoding into memory can't fail").into())
-    }
-
-    /// Returns the encoding.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    /// Returns these parts; `None` for an unknown origin.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Origin> {
-        let (client_name, host, program) = postcard::from_bytes(bytes).ok()?;
-        Some(Origin { host, program, client_name, ..Origin::default() })
+        self.origin.as_bytes().len()
+            + self.guard.as_ref().map_or(0, |guard| guard.object.name.len())
     }
 }
 

@@ -3,8 +3,8 @@
 
 use std::cell::RefCell;
 
-use concoord_protocol::call::{Origin, SessionId};
-use concoord_protocol::message::{EncodedOrigin, MethodCall};
+use concoord_protocol::call::{EncodedOrigin, Origin, SessionId};
+use concoord_protocol::message::MethodCall;
 use pyo3::prelude::*;
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! What the worker learns about a call: its origin, its guard and its first fencing token.
 
-use concoord_protocol::message::EncodedOrigin;
+use concoord_protocol::call::EncodedOrigin;
 use concoord_protocol::version::Version;
 
 use super::*;

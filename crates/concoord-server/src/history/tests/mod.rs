@@ -3,10 +3,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use concoord_auth::{Right, Rights};
-use concoord_protocol::call::{CallId, Origin};
+use concoord_protocol::call::{CallId, EncodedOrigin, Origin};
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Position, Record};
 use concoord_protocol::history_query::{Page, Query};
-use concoord_protocol::message::EncodedOrigin;
 
 use super::handle::History;
 use super::scanner::Selection;
