@@ -45,6 +45,10 @@ pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
     limit_embedded(state, classes);
     if state.has_store() {
         convert(state);
+    } else {
+        // Release 2.0 would refuse its own worker, which lacks these entries.
+        let code = Arc::make_mut(&mut Arc::make_mut(&mut state.catalog).code);
+        code.fingerprint = code.fingerprint.clone().without_unrecorded();
     }
 }
 

@@ -403,6 +403,18 @@ fn cluster_that_accepts_patch_releases_is_not_founded_with_version_1() {
 }
 
 #[test]
+fn cluster_of_version_1_stores_no_marks_of_unrecorded_methods() {
+    for version in [Version::V1, Version::V2] {
+        let mut machine = hosting();
+        let fingerprint = Fingerprint::new([Fingerprint::unrecorded_entry("a.B", None)].into());
+        let code = Code { fingerprint: fingerprint.unwrap(), ..Code::clone(machine.code()) };
+        machine.adopt_code(Arc::new(code));
+        machine.found([0; 32], Default::default(), Some((Vec::new(), version)));
+        assert_eq!(machine.code().fingerprint.is_unrecorded("a.B", "c"), version == Version::V2);
+    }
+}
+
+#[test]
 fn guard_of_a_deferred_call_follows_its_class() {
     let guard = |class| Guard { object: object(class, "lease"), token: 7 };
     let defer = |classes: &[&str], changes| {
