@@ -9,7 +9,7 @@ from typing import Any
 
 from concoord._client.builtin_objects import Local
 from concoord._client.example_proxies import EXAMPLES
-from concoord._concoord import convert_old_object, decode
+from concoord._concoord import convert_old_object, decode, encode
 from concoord._host.load import load_class
 from concoord._host.state import RESTORE
 from concoord._host.waits import Key, Waits
@@ -70,11 +70,20 @@ class _Unpickler(pickle.Unpickler):
             dotted = f"{cls.__module__}.{cls.__name__}"
             is_built_in = issubclass(cls, Local) and vars(cls).get("_class") == dotted
             if (is_built_in or dotted in MOVED) and cls not in self._patched:
-                self._patch(cls, dotted, Local.__setstate__ if is_built_in else _set_attributes)
+                self._patch(cls, dotted)
         return found
 
-    def _patch(self, cls: Any, dotted: str, set_state: Any) -> None:
+    def _patch(self, cls: Any, dotted: str) -> None:
         """Pickle has no other hook for the state of an object."""
-        cls.__setstate__ = lambda it, state: set_state(it, convert_old_object(dotted, state))
+
+        def set_state(instance: Any, state: bytes) -> None:
+            steps, timers, old = decode(state)
+            new = convert_old_object(dotted, old)
+            if dotted in MOVED:
+                _set_attributes(instance, new)
+            else:
+                Local.__setstate__(instance, encode([steps, timers, new]))
+
+        cls.__setstate__ = set_state
         self._patches.callback(delattr, cls, "__setstate__")
         self._patched.add(cls)
