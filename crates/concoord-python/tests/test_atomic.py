@@ -583,7 +583,7 @@ def test_reset_leaves_an_object_although_its_hook_removes_the_old_one() -> None:
     objects = LocalObjects(Twin)
     for name, other in ("a", "b"), ("b", "a"):
         objects.get(Twin, name).pair(other)
-    objects.get(Twin, "a").__concoordinit__()
+    objects._call(objects._key(Twin, "a"), None, "__concoordinit__")
     assert objects.names(Twin) == ["a"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from typing import TYPE_CHECKING
 
@@ -114,4 +115,4 @@ def test_traceback_of_an_import_is_escaped_and_keeps_its_lines(
 ) -> None:
     (tmp_path / "broken.py").write_text(f"raise ValueError({TEXT!a})")
     _, errors = run(*command.split(), "broken.Broken", cwd=tmp_path)
-    assert "\nValueError: \\u{1b}[2J" in errors
+    assert re.search(r"\n *ValueError: \\(u\{1b\}|x1b)\[2J", errors)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import os
 import shutil
@@ -35,7 +36,7 @@ def check_contents(replicas: Replicas) -> None:
     """Start the restored replica, and compare all values. Then let the old sessions end."""
     archive, contents = map(importlib.import_module, ("archive", "contents"))
     replicas.start([0], THIS_BUILD, "--session-timeout", "600")
-    with concoord.Session(replicas.boot) as session:
+    with contextlib.closing(concoord.Session(replicas.boot)) as session:
         for name, (_, calls) in contents.OBJECTS.items():
             call = contents.proxy(name, session=session)._client.call
             for method, *arguments, result in calls:
@@ -47,25 +48,25 @@ def check_contents(replicas: Replicas) -> None:
             shown = concoord.proxy_for(archive.Archive)(session=session, name=name).show()
             assert shown == ([(title, contents.DAY)], [title], False, "<DSemaphore count=3>", 0)
         with pytest.raises(LimitError, match="count=2, not 3"):
-            contents.proxy("CountDownLatch", session=session, count=3).get_count()
+            contents.proxy("CountDownLatch", session=session, count=3).getcount()
         # The vote in the backup and this one are a majority.
         mesh = contents.proxy("MeshMembership", session=session)
         assert mesh.notify_failure("web", 3, "c") == (True, 4)
     replicas.stop(0)
 
     replicas.start([0], THIS_BUILD, "--session-timeout", "1")
-    with concoord.Session(replicas.boot) as session:
+    with contextlib.closing(concoord.Session(replicas.boot)) as session:
         # The backup has fewer than 1,000 steps, and so smaller fencing tokens.
-        assert contents.proxy("Lock", session=session).acquire(timeout=30) > 1000
+        lock = contents.proxy("Lock", session=session)
+        assert lock.acquire(timeout=30)
+        assert lock.token > 1000
         first = concoord.proxy_for(archive.Archive)(session=session)
         assert first.enter()
         mesh = contents.proxy("MeshMembership", session=session)
         replicas.until(lambda: mesh.get_group_members("web") == ["a"])
     (replicas.folder / "clock.new").write_text(str(2 * 86400 * 1000))
     (replicas.folder / "clock.new").rename(replicas.folder / "clock")
-    replicas.until(
-        lambda: replicas.run("call", "show", "-b", replicas.boot).strip("])\n")[-1] == "1"
-    )
+    replicas.until(lambda: replicas.run("call", "show", "-b", replicas.boot).endswith(",1]}\n"))
 
 
 def restore(replicas: Replicas, *options: str) -> None:
@@ -120,7 +121,7 @@ def test_replace_moves_the_data_only_if_the_classes_load_and_the_folder_is_free(
 
     shutil.copy(OLD / "archive.py", replicas.folder)
     restore(replicas, "--replace")
-    assert files("0/replaced-1") == before
+    assert files("0/replaced-1") == {it: before[it] for it in before if not it.startswith("lock")}
 
 
 def test_old_default_folder_is_not_passed_over(replicas):

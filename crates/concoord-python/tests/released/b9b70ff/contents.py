@@ -33,7 +33,7 @@ OBJECTS = {
         [("acquire", False, False)],
     ),
     "Condition": ([("acquire",)], [("acquire", False, False)]),
-    "CountDownLatch": ([("__concoordinit__", 3), ("count_down",)], [("get_count", 2)]),
+    "CountDownLatch": ([("__concoordinit__", 3), ("count_down",)], [("getcount", 2)]),
     "Counter": ([("increment",)] * 3, [("getvalue", 3)]),
     "DelayQueue": ([("put", "now"), ("put", "later", 86400)], [("qsize", 2), ("get", "now")]),
     "DoubleBarrier": ([("__concoordinit__", 2)], [("enter", 0.01, False)]),
