@@ -5,16 +5,18 @@ from __future__ import annotations
 import contextlib
 import io
 import pickle
+import sys
 from typing import Any
 
-from concoord._client.builtin_objects import Local
-from concoord._client.example_proxies import EXAMPLES
 from concoord._concoord import convert_old_object, decode, encode
 from concoord._host.load import load_class
 from concoord._host.state import RESTORE
 from concoord._host.waits import Key, Waits
 
-MOVED = {f"concoord.object.{name.lower()}.{name}" for name in EXAMPLES}
+MOVED = {
+    f"concoord.object.{name.lower()}.{name}"
+    for name in ("Bank", "BinaryTree", "JobManager", "MeshMembership", "NameserverCoord", "Stack")
+}
 """The classes that were built-in then."""
 
 
@@ -47,11 +49,9 @@ def load(unnamed: bytes, moved: bytes, pickled: bytes) -> tuple[list[tuple[Key, 
 def _set_attributes(instance: Any, encoded: bytes) -> None:
     attributes = decode(encoded)
     if "groups" in attributes:
-        # Only a cluster that has the class has its module.
-        from concoord.object.meshmembership import Group
-
+        group_class = sys.modules[type(instance).__module__].Group
         for name, fields in attributes["groups"].items():
-            group = attributes["groups"][name] = Group(0)
+            group = attributes["groups"][name] = group_class(0)
             vars(group).update(fields)
     vars(instance).update(attributes)
 
@@ -68,13 +68,18 @@ class _Unpickler(pickle.Unpickler):
         found = super().find_class(module, name)
         for cls in found.__mro__ if isinstance(found, type) else ():
             dotted = f"{cls.__module__}.{cls.__name__}"
-            is_built_in = issubclass(cls, Local) and vars(cls).get("_class") == dotted
+            is_built_in = (
+                dotted.startswith("concoord.object.") and vars(cls).get("_class") == dotted
+            )
             if (is_built_in or dotted in MOVED) and cls not in self._patched:
                 self._patch(cls, dotted)
         return found
 
     def _patch(self, cls: Any, dotted: str) -> None:
         """Pickle has no other hook for the state of an object."""
+        # The base class of all built-in classes has the method. Others may be patched.
+        methods = (vars(base).get("__setstate__") for base in reversed(cls.__mro__))
+        set_built_in_state: Any = next(filter(None, methods), None)
 
         def set_state(instance: Any, state: bytes) -> None:
             steps, timers, old = decode(state)
@@ -82,7 +87,7 @@ class _Unpickler(pickle.Unpickler):
             if dotted in MOVED:
                 _set_attributes(instance, new)
             else:
-                Local.__setstate__(instance, encode([steps, timers, new]))
+                set_built_in_state(instance, encode([steps, timers, new]))
 
         cls.__setstate__ = set_state
         self._patches.callback(delattr, cls, "__setstate__")
