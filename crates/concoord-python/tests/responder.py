@@ -51,6 +51,8 @@ class Responder:
                 question, sender = self._socket.recvfrom(4096)
             except OSError:
                 return
+            if sender is None:  # the socket was shut down
+                return
             self.was_asked.set()
             if not self.silent:
                 self._socket.sendto(self._answer(question), sender)

@@ -182,7 +182,7 @@ def test_retry_may_have_another_order_of_keys(api: Api) -> None:
         calls = [{"class": "Mirror", "name": "all", "method": "describe", "args": args}]
         key_of_all = key.replace("k", "all")
         results = api.ask("POST", "transaction", {"calls": calls}, Idempotency_Key=key_of_all)
-        assert results == {"results": [repr(((), first, 1))]}
+        assert results == {"results": [repr(((), second, 1))]}
     for key in '"remove"', '"remove"':
         assert api.ask("DELETE", "objects/Mirror?name=all", Idempotency_Key=key)["removed"]
     assert not api.ask("DELETE", "objects/Mirror?name=all", Idempotency_Key="remove")["removed"]

@@ -141,8 +141,8 @@ def test_mistakes_are_explained(address: str, session) -> None:
     for options in {"after": "7"}, {"limit": -1}, {"follow": True, "until": timedelta(0)}:
         with pytest.raises(ValueError, match=next(iter(options))):
             session.history(**options)
-    with pytest.raises(TypeError, match="timedelta"):
-        session.history(since=3600)
+    with pytest.raises(TypeError, match="since"):
+        session.history(since=[3600])
     with pytest.raises(RefusedError, match="invalid"):
         session._client.call("__concoordhistory__", 1)
     assert "1h30m" in run(address, "objects", "history", "--since", "soon", code=2).stderr

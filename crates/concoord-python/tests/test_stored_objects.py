@@ -73,7 +73,7 @@ def accounts():
             yield worker
 
 
-def random_step(chance: random.Random, last_number: int, now: float):
+def random_step(chance: random.Random, last_number: int, now: float = 1.7e9):
     name, session = chance.randrange(12), chance.randrange(1, 40)
     which = chance.choice(["lock", "permits"])
     tags = [f"tag {chance.randrange(200)}" for _ in range(chance.randrange(30))]

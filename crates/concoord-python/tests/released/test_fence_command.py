@@ -20,6 +20,7 @@ COUNTER = "-oconcoord.object.counter.Counter"
 def with_paused_peer(folder, *options: str) -> Iterator[Replicas]:
     with Replicas(folder) as replicas:
         replicas.boot = ",".join(replicas.addresses[:2])
+        replicas.run("key", "show")  # creates the key file
         replicas.launch(1, *THIS_BUILD, "replica", "-b", replicas.boot, COUNTER)
         replicas.start([0], THIS_BUILD, COUNTER, "--dead-timeout", "2", *options)
         replicas.line_of(replicas.processes[1])
