@@ -46,7 +46,7 @@ mod rebuild;
 mod replica;
 mod replica_connection;
 #[cfg(feature = "route53")]
-mod route53;
+mod route53_command;
 #[cfg(feature = "route53")]
 mod route53_keys;
 mod runtime;
@@ -157,7 +157,7 @@ enum Command {
     /// Compare, write or delete the records of a domain in Amazon Route 53
     #[command(subcommand)]
     #[cfg(feature = "route53")]
-    Route53(route53::Command),
+    Route53(route53_command::Command),
     /// Store the AWS access key id that replicas use for Route 53
     #[command(name = "route53id")]
     #[cfg(feature = "route53")]
@@ -264,7 +264,7 @@ fn run(
         Some(Command::Logger(options)) => logger::run(&options),
         Some(Command::Rebuild(options)) => rebuild::run(&options),
         #[cfg(feature = "route53")]
-        Some(Command::Route53(command)) => route53::run(&command),
+        Some(Command::Route53(command)) => route53_command::run(&command),
         #[cfg(feature = "route53")]
         Some(Command::Route53Id(options)) => route53_keys::store_id(&options),
         #[cfg(feature = "route53")]

@@ -27,7 +27,7 @@ use concoord_protocol::view::ClusterId;
 use serde::Deserialize;
 
 pub use self::old_objects::convert_object;
-use crate::storage::{BackupFile, StorageError};
+use crate::storage::storage_error::StorageError;
 
 /// The magic and the version.
 const START: [u8; 12] = *b"CCRDSNAP\x01\0\0\0";
@@ -92,8 +92,17 @@ pub(crate) fn is_backup(from: &mut impl Read) -> bool {
     from.read_exact(&mut start).is_ok() && start == START
 }
 
+/// A backup that was converted.
+pub(crate) struct OldBackup {
+    pub(crate) metadata: SnapshotMetadata,
+    pub(crate) snapshot: Snapshot,
+    /// The size of the hosted objects in the file.
+    pub(crate) content_bytes: Option<u64>,
+    pub(crate) hosted_classes: Vec<String>,
+}
+
 /// Reads and converts a backup. Memory is taken only for parts whose checksum is right.
-pub(crate) fn read(from: &mut impl Read) -> Result<BackupFile, SnapshotError> {
+pub(crate) fn read(from: &mut impl Read) -> Result<OldBackup, SnapshotError> {
     let mut from = Source { from, bytes: 0, header: 0, parts: 0 };
     let Header { class, cluster, recovery_epoch, written_ms, index, term, state, hosted, .. } =
         from.header()?;
@@ -103,13 +112,11 @@ pub(crate) fn read(from: &mut impl Read) -> Result<BackupFile, SnapshotError> {
     }
     let converted = old_machine::convert(&state, &pickle, &class).map_err(io::Error::other)?;
     let content = Some(converted.block.into()).into();
-    Ok(BackupFile {
+    Ok(OldBackup {
         metadata: SnapshotMetadata { class, cluster, recovery_epoch, written_ms },
         snapshot: Snapshot { index, term, state: converted.state.into(), content },
         content_bytes: hosted,
-        tables: None,
-        signer: None,
-        classes_without_code: converted.hosted,
+        hosted_classes: converted.hosted,
     })
 }
 

@@ -26,7 +26,7 @@ mod messages;
 mod recovery;
 mod segment_allocator;
 mod snapshot_writer;
-mod storage_error;
+pub(crate) mod storage_error;
 mod store_thread;
 #[cfg(test)]
 mod tests;

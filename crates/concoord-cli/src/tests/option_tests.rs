@@ -41,7 +41,7 @@ fn mentions(option: &Arg, words: &[&str]) -> bool {
 /// Runs only the parser of this option.
 fn parse(option: &Arg, text: &str) -> Result<ArgMatches, clap::Error> {
     let value = Arg::new("value").value_parser(option.get_value_parser().clone());
-    clap::Command::new("test").arg(value).try_get_matches_from(["test", "--", text])
+    clap::Command::default().arg(value).try_get_matches_from(["test", "--", text])
 }
 
 fn value<T: Clone + Send + Sync + 'static>(option: &Arg, text: &str) -> Option<T> {

@@ -81,6 +81,9 @@ fn records_are_compared_written_and_deleted() {
     let refused = run("sync");
     assert!(refused.code == 1 && refused.errors.contains("did not write"), "{}", refused.errors);
     moto.put_alias(&zone, DOMAIN);
+    // Moto refuses to create a set as it was created once before, even after its deletion.
+    moto.put(&zone, DOMAIN, "TXT", "\"b\"");
+    let run = |command| route53(&env, &[command, "-b", &boot, "--dns-ttl", "8"]);
     for Ran { code, errors, .. } in [run("sync"), run("check")] {
         assert!(code == 1 && errors.contains("can't write counterdomain.com A: "), "{errors}");
     }

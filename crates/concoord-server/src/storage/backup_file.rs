@@ -98,7 +98,15 @@ impl BackupFile {
         opened.rewind()?;
         if format1::is_backup(&mut opened) {
             opened.rewind()?;
-            return format1::read(&mut opened).map_err(|error| flaw(error, bytes));
+            let old = format1::read(&mut opened).map_err(|error| flaw(error, bytes))?;
+            return Ok(Self {
+                metadata: old.metadata,
+                snapshot: old.snapshot,
+                content_bytes: old.content_bytes,
+                tables: None,
+                signer: None,
+                classes_without_code: old.hosted_classes,
+            });
         }
         let signature = Signature::read(&mut opened)?;
         let bytes = bytes - signature.as_ref().map_or(0, |_| Signature::BYTES);
