@@ -3,30 +3,33 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use concoord::{Client, Options};
+use concoord::{Client, Options, Status};
 use concoord_protocol::address::Address;
 use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::quota::Size;
 use concoord_protocol::version::Version;
+use concoord_protocol::view::Member;
 use serde_json::{Value as Json, json};
 
 use super::cluster_options::with_address;
-use super::status::Answered;
 use super::time_text::utc;
 
 /// The members that have answered, with their history if they keep one.
 pub(crate) type Histories = HashMap<Address, Option<HistoryUsage>>;
 
 /// Asks the ready members of a cluster of version 2. This opens no session.
-pub(crate) fn ask(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Histories {
-    let ask = |(member, _, answer): &Answered<'_>| {
-        let status = answer.as_ref().ok().filter(|it| it.ready && !member.witness)?;
+pub(crate) fn ask<'a>(
+    boot: &str,
+    answers: impl Iterator<Item = (&'a Member, &'a Status)>,
+    timeout: Duration,
+) -> Histories {
+    let ask = |(member, status): (&Member, &Status)| {
         status.view.as_ref().filter(|view| view.version >= Version::V2)?;
         let options = Options { timeout, ..Options::default() };
         let client = Client::of_replica(&with_address(boot, &member.address), options).ok()?;
         Some((member.address.clone(), client.history_status().ok()?.usage))
     };
-    answers.iter().filter_map(ask).collect()
+    answers.filter(|(member, status)| status.ready && !member.witness).filter_map(ask).collect()
 }
 
 /// Describes the longest history. Returns `None` if no member has answered.

@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use self::folder_choice::{data_folder, refuse_format1};
+use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
 use super::address_options::AddressOptions;
 use super::cluster_options::{KeyOption, with_key};
@@ -189,9 +189,12 @@ pub(crate) fn run(
     let key_file = key_file(options, boot.as_ref())?;
     let (listener, address) = options.address.listen(boot.as_ref())?;
     let listening = listener.local_addr().map_err(Failure::failed)?;
-    let data_dir = data_folder(options, listening.port())?;
+    let data_dir = match &options.data_dir {
+        None if options.writetodisk => Some(default_folder(&options.address, listening.port())?),
+        given => given.clone(),
+    };
     if let (Some(folder), None) = (&data_dir, &backup) {
-        refuse_format1(options, folder, &address)?;
+        refuse_format1(folder, options.data_dir.is_none(), &address)?;
     }
 
     let _logging =

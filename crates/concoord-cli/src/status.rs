@@ -43,7 +43,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     show_cluster(&boot, timeout, |view, classes, answers| {
         divergences = find_divergences(view, answers);
         let quotas = able_member(&boot, answers).and_then(|it| quota::ask(&it, timeout).ok()?);
-        let histories = history_status::ask(&boot, answers, timeout);
+        let statuses =
+            answers.iter().filter_map(|(it, _, answer)| Some((*it, answer.as_ref().ok()?)));
+        let histories = history_status::ask(&boot, statuses, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields.insert("quotas".into(), quotas.as_ref().map(quota::to_json).into());

@@ -7,15 +7,12 @@ use concoord_protocol::address::Address;
 use concoord_server::format1;
 use concoord_server::storage::{is_unlocked, stored_class};
 
-use super::Options;
+use crate::address_options::AddressOptions;
 use crate::exit::{Exit, Failure};
 
-/// Returns the data folder of a durable replica. The default depends neither on the current folder
+/// Returns the data folder for `-w` without `--data-dir`. It depends neither on the current folder
 /// nor on the IP address, which may both change. The port tells the replicas of one host apart.
-pub(super) fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf>, Failure> {
-    if options.data_dir.is_some() || !options.writetodisk {
-        return Ok(options.data_dir.clone());
-    }
+pub(super) fn default_folder(address: &AddressOptions, port: u16) -> Result<PathBuf, Failure> {
     let candidates = [
         env::var_os("XDG_STATE_HOME").map(PathBuf::from),
         env::home_dir().map(|home| home.join(".local/state")),
@@ -28,7 +25,7 @@ pub(super) fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf
     let has_state = |port| stored_class(&folder_of(port)).is_some();
     let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
     if !has_state(port)
-        && let Some(busy) = options.address.skipped_ports(port).find(is_stopped)
+        && let Some(busy) = address.skipped_ports(port).find(is_stopped)
     {
         let text = format!(
             "port {busy} is in use, and {} belongs to it: free the port, or choose one with -p",
@@ -36,16 +33,16 @@ pub(super) fn data_folder(options: &Options, port: u16) -> Result<Option<PathBuf
         );
         return Err(Failure::new(Exit::Bind, text));
     }
-    Ok(Some(folder_of(port)))
+    Ok(folder_of(port))
 }
 
 /// Refuses data of format 1, and any replica in the folder that `-w` meant at that time.
 pub(super) fn refuse_format1(
-    options: &Options,
     folder: &Path,
+    is_default: bool,
     address: &Address,
 ) -> Result<(), Failure> {
-    let is_new_default = options.data_dir.is_none() && stored_class(folder).is_none();
+    let is_new_default = is_default && stored_class(folder).is_none();
     let old = address.as_ip().filter(|_| is_new_default);
     let old = old.map(|it| PathBuf::from(format!("concoord-{}-{}", it.ip(), it.port())));
     let refused = old.as_deref().into_iter().chain([folder]).try_for_each(format1::refuse_folder);
