@@ -51,11 +51,11 @@ def test_holders_of_hosted_objects_are_named_and_listed_in_pages(tmp_path, monke
         listed = json.loads(run("locks", "--json"))
         return [(it["name"], [holder["process"] for holder in it["holders"]]) for it in listed]
 
-    (tmp_path / "rooms.py").write_text(SOURCE)
+    (tmp_path / "held_rooms.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(tmp_path)
-    room, own = concoord.proxy_for(__import__("rooms").Room), [os.getpid()]
+    room, own = concoord.proxy_for(__import__("held_rooms").Room), [os.getpid()]
     with (
-        Cluster(1, [Schedule, "rooms.Room"], durable=True) as cluster,
+        Cluster(1, [Schedule, "held_rooms.Room"], durable=True) as cluster,
         Schedule(cluster.address, name="nightly", every=0.01) as schedule,
     ):
         assert (schedule.holders(), held()) == ([], [])
