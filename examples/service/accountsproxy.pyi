@@ -18,7 +18,7 @@ class Account(concoord.Proxy):
     def __init__(
         self,
         bootstrap: str = '',
-        timeout: float = 60,
+        timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
     ) -> None: ...
@@ -39,7 +39,7 @@ class AsyncAccount(concoord.aio.Proxy):
     def __init__(
         self,
         bootstrap: str = '',
-        timeout: float = 60,
+        timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
     ) -> None: ...
