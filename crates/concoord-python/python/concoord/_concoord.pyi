@@ -29,6 +29,7 @@ __all__ = [
     "builtin_interface",
     "builtin_roles",
     "close_all",
+    "convert_old_object",
     "decode",
     "decode_event",
     "encode",
