@@ -33,10 +33,9 @@ class JobManager:
         self.jobs[_id(job)] = job if is_whole else {"id": job}
         return True
 
-    def deschedule(self, job: Any) -> bool:
-        """Remove a job and return True; raise KeyError if it does not exist."""
+    def deschedule(self, job: Any) -> None:
+        """Remove a job; raise KeyError if it does not exist."""
         del self.jobs[_id(job)]
-        return True
 
     add_job, remove_job = schedule, deschedule
 

@@ -70,10 +70,9 @@ class MeshMembership:
         """Start without groups."""
         self.groups: dict[Any, Group] = {}
 
-    def add_group(self, gname: object, minsize: int) -> bool:
-        """Add a group that needs `minsize` members; return whether it is new."""
-        group = Group(minsize)
-        return self.groups.setdefault(gname, group) is group
+    def add_group(self, gname: object, minsize: int) -> None:
+        """Add a group that needs `minsize` members, unless it exists."""
+        self.groups.setdefault(gname, Group(minsize))
 
     def remove_group(self, gname: object) -> None:
         """Remove a group; raise KeyError if it does not exist."""
