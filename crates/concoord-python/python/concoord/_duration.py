@@ -18,9 +18,16 @@ if TYPE_CHECKING:
 Duration: TypeAlias = float | datetime.timedelta | str
 """A number of seconds, a `timedelta`, or text such as `"250ms"`, `"10s"`, `"1h30m"` or `"2d"`."""
 
-_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}"
-_PART = rf"({_NUMBER}) *(ms|[smhdw]) *"
+_UNITS_MS = {
+    "ms": 1,
+    **dict.fromkeys(("s", "sec", "second", "seconds"), 1000),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60_000),
+    **dict.fromkeys(("h", "hour", "hours"), 3_600_000),
+    **dict.fromkeys(("d", "day", "days"), 86_400_000),
+    **dict.fromkeys(("w", "week", "weeks"), 604_800_000),
+}
+_NUMBER = r"[0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20}"
+_PART = rf"({_NUMBER})\s*({'|'.join(_UNITS_MS)})(?![a-z])\s*"
 
 needs_numbers: Callable[[], bool] = lambda: False  # noqa: E731 - the worker replaces it
 """Whether the running method must fail as in release 2.0, where all durations are numbers."""
@@ -29,13 +36,14 @@ needs_numbers: Callable[[], bool] = lambda: False  # noqa: E731 - the worker rep
 def to_seconds(name: str, duration: object) -> float:
     """Return the seconds of the argument with that name. The caller checks their range.
 
-    Text has the units `ms`, `s`, `m`, `h`, `d` and `w`. A number without a unit is seconds.
+    Text has the units `ms`, `s`, `m`, `h`, `d` and `w`, or words such as `min` and `days`. A number
+    without a unit is seconds. The commands and the gateway read the same texts.
     """
     if isinstance(duration, datetime.timedelta):
         return duration.total_seconds()
     if isinstance(duration, str):
-        text = duration.strip()
-        if re.fullmatch(_NUMBER, text):
+        text = duration.strip().strip("\ufeff\u200b").strip()
+        if re.fullmatch(f"(?:{_NUMBER})(?:[eE][-+]?[0-9]{{1,2}})?", text):
             return float(text)
         if re.fullmatch(f"(?:{_PART})+", text):
             total_ms = sum(float(n) * _UNITS_MS[unit] for n, unit in re.findall(_PART, text))
