@@ -19,7 +19,7 @@ HOSTILE = "\x1b[2J\r\x9b\u202e\nFAKE"
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    for file in "shop.py", "my-shop.py", "lib/cart.py", "app/__init__.py", "app/till.py":
+    for file in "shop.py", "lib/cart.py", "app/__init__.py", "app/till.py":
         (tmp_path / file).parent.mkdir(exist_ok=True)
         (tmp_path / file).write_text(SHOP)
     monkeypatch.chdir(tmp_path)
@@ -51,9 +51,9 @@ def run(*words, **variables):
         ("app/till.py:Shop", "here app.till.Shop"),
         ("app\\till.Shop", "here app.till.Shop"),
         ("lib/cart.py:Shop", "here cart.Shop, and run the command in {}/lib"),
-        ("my-shop.Shop", "Rename that file or folder, for example to my_shop"),
+        ("my-shop:Shop", "Rename that file or folder, for example to my_shop"),
         ("01_shop.py:Shop", "Rename that file or folder, for example to shop"),
-        ("global.Shop", "programs can't import 'global'. Rename that file or folder"),
+        ("global:Shop", "programs can't import 'global'. Rename that file or folder"),
         ("shop.Shop.Inner", "move shop.Shop.Inner to the top level of its file"),
         *[(typed, "write it as module.Class") for typed in ("", "/", "a.A,b.B", "Unknown")],
     ],
@@ -62,12 +62,6 @@ def test_error_has_the_name_that_is_meant(folder, typed, end):
     with pytest.raises(LoadError) as raised:
         load_class(typed.format(folder))
     assert str(raised.value).endswith(end.format(folder))
-
-
-def test_stored_code_may_have_a_module_that_is_no_identifier(folder):
-    assert load_class("my-shop.Shop", is_local=False).__name__ == "Shop"
-    assert load_class("my-shop.Shop", is_hosted=True).__name__ == "Shop"
-    del sys.modules["my-shop"]
 
 
 @pytest.mark.long

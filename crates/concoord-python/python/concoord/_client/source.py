@@ -68,8 +68,8 @@ def checked(name: str) -> str:
 
 
 def _quoted(name: str) -> str:
-    """Return the quoted name of a class, after checking each of its parts."""
-    return f'"{".".join(checked(part) for part in name.split("."))}"'
+    """Return the name of a class as a literal. Its module may be no identifier, as `my-shop`."""
+    return f'"{name}"' if name.replace(".", "_").isidentifier() else repr(name)
 
 
 def _method_source(method: Method, style: Style) -> str:

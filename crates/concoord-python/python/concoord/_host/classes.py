@@ -162,10 +162,7 @@ class Classes(dict[str, HostedClass]):
         determinism.begin(0, 0)
         determinism.end()
         with determinism.loading(Code.NEW if sources is None else Code.STORED):
-            objects = [
-                self._add(it, load_class(it, is_local=sources is None, is_hosted=True))
-                for it in names
-            ]
+            objects = [self._add(it, load_class(it, is_local=sources is None)) for it in names]
             for cls in needed_by(hosted.cls for hosted in self.values()):
                 # Later workers get this name, so it must be one that they can import.
                 name = f"{module_name(cls)}.{cls.__qualname__}"

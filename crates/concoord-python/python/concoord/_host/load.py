@@ -35,13 +35,12 @@ def add_current_folder() -> None:
             sys.path_importer_cache[str(folder)] = _SharedFolderFinder(folder)
 
 
-def load_class(name: str, *, is_local: bool = True, is_hosted: bool = False) -> type:
+def load_class(name: str, *, is_local: bool = True) -> type:
     """Import a class by its dotted name, from the module path or the current folder.
 
-    `is_local` is false if the cluster provides the files. A hosted class may be in a module such
-    as `my-shop`: release 2.0 has accepted that, so clusters and backups have such names.
+    `is_local` is false if the cluster provides the files.
     """
-    if is_local and not (is_class_name(name) or (is_hosted and is_dotted_name(name))):
+    if is_local and not (is_class_name(name) or is_dotted_name(name)):
         raise LoadError(class_name_error(name))
     module_name, _, class_name = name.rpartition(".")
     module = load_module(module_name, name, is_local=is_local)

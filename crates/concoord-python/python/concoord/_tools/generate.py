@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._client.source import Style, class_name, class_source
-from concoord._host.class_names import classes_named
+from concoord._host.class_names import class_name_error, classes_named, is_class_name
 from concoord._host.load import LoadError, load_class
 from concoord._interface import INIT, Interface, Method, Parameter, interface_of
 from concoord._tools.annotations import Annotations
@@ -135,6 +135,9 @@ def _load(names: list[str], log: Callable[[str], object]) -> dict[Path, dict[typ
     """Load classes, and group them by the file of their proxies."""
     modules: dict[Path, dict[type, Interface]] = {}
     for name in sorted(map(_dotted, names)):
+        if not is_class_name(name):
+            # No import statement could name the file of the proxy.
+            raise LoadError(class_name_error(name))
         log(f"Importing {name}")
         cls = load_class(name)
         interface = interface_of(cls)._replace(name=name)
