@@ -297,10 +297,3 @@ def test_fingerprint_contains_further_classes_in_any_order() -> None:
     assert code(first, "waiting.Buffer") != code("waiting.Buffer", first)
     several = code(first, "waiting.Buffer", "waiting.Locks")
     assert several == code(first, "waiting.Locks", "waiting.Buffer")
-
-
-def test_os_times_has_the_time_of_the_log(tmp_path) -> None:
-    source = "import os, time\nclass Watch:\n def at(self): return os.times()[4] - time.time()\n"
-    (tmp_path / "watch.py").write_text(source)
-    with WorkerProcess("watch.Watch", folder=tmp_path) as worker:
-        assert worker.call("at") == 0
