@@ -6,6 +6,7 @@ import contextlib
 import importlib
 import os
 import shutil
+import struct
 import subprocess
 from typing import TYPE_CHECKING
 
@@ -78,6 +79,53 @@ def restore(replicas: Replicas, *options: str) -> None:
 def test_backup_arrives_whole(replicas):
     restore(replicas)
     check_contents(replicas)
+
+
+def crc32c(data: bytes, crc: int = 0) -> int:
+    crc ^= 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return crc ^ 0xFFFFFFFF
+
+
+def backup_of(class_name: str) -> bytes:
+    """Build a backup of a Stack or a Log, whose objects "" and "old" each have their name.
+
+    All numbers are below 128, so each is one byte. A text or a list follows its length.
+    """
+
+    def sized(data: bytes) -> bytes:
+        return bytes([len(data)]) + data
+
+    def state_of(name: bytes) -> bytes:
+        first_index = b"\0" if class_name == "Log" else b""
+        return sized(first_index + b"\1" + sized(bytes([0x60 + len(name)]) + name))
+
+    member = b"\1" + b"\0\x7f\0\0\1\x50" + bytes(6)
+    view = b"\1\0" + bytes(3) + b"\1" + b"\1" + member + bytes(2)
+    # Objects of the default class are stored without their class.
+    name = sized(b"") + sized(b"old")
+    directory = b"\1" + name + b"\1" + b"\1\1" + name + b"\1"
+    objects = b"\2" + b"\0" + state_of(b"") + b"\1" + state_of(b"old")
+    state = view + bytes(9) + directory + bytes(8) + objects
+    dotted = f"concoord.object.{class_name.lower()}.{class_name}".encode()
+    header = sized(dotted) + sized(b"") + bytes([1, 1, 0, 0, 9, 1, len(state), 0])
+    start = b"CCRDSNAP" + struct.pack("<II", 1, len(header))
+    checksum = crc32c(start + header)
+    of_state = crc32c(bytes(8) + state, checksum)
+    return start + struct.pack("<I", checksum) + header + struct.pack("<I", of_state) + state
+
+
+@pytest.mark.parametrize(("class_name", "read"), [("Log", "read"), ("Stack", "get_stack")])
+def test_default_class_may_be_built_in_or_hosted_by_now(replicas, class_name, read):
+    (replicas.folder / "backup").write_bytes(backup_of(class_name))
+    restore(replicas)
+    replicas.start([0], THIS_BUILD)
+    for name in "", "old":
+        with concoord.connect(replicas.boot, name=name) as restored:
+            assert (type(restored).__name__, getattr(restored, read)()) == (class_name, [name])
 
 
 def test_damaged_backups_are_refused(replicas):
