@@ -24,7 +24,7 @@ CONCOORD = [sys.executable, "-m", "concoord"]
 def until(is_done: Callable[[], Any]) -> Any:
     end = time.monotonic() + 30
     while not (result := is_done()):
-        assert time.monotonic() < end
+        assert time.monotonic() < end, "the wait has timed out"
         time.sleep(0.05)
     return result
 

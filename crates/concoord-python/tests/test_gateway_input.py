@@ -32,7 +32,7 @@ LIMITER, JOBS = "concoord.object.ratelimiter.RateLimiter", "concoord.object.jobs
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     with Cluster() as cluster:
-        cluster.start("mirror.Mirror", 1, "-o", LIMITER, "-o", JOBS, folder=HERE)
+        cluster.start("mirror.Mirror", 1, "-o", LIMITER, folder=HERE)
         yield cluster
 
 
@@ -117,6 +117,7 @@ def test_wrong_content_encoding_of_plain_json_is_ignored(api: Api) -> None:
 def test_refusal_of_a_value_names_a_form_that_works(api: Api) -> None:
     for value in {"$ref": "#/a"}, {"$gt": 5}, {"$set": {"a": 1}}, {"$date": 5}, float("-inf"):
         detail = exchange(api, "POST", "call/Mirror/spell", [value])[1]["detail"]
+        assert '{"$' in detail, detail
         form = detail[detail.index('{"$') :]
         if isinstance(value, dict):
             form = form.replace("VALUE", json.dumps(*value.values()))
@@ -151,6 +152,7 @@ def test_errors_cut_the_input_that_they_repeat(api: Api, cluster: Cluster) -> No
 
 
 def test_wrong_http_method_gets_the_allowed_ones(api: Api) -> None:
+    assert api.ask("PUT", "call/Counter/increment") == "405 wrong-method"
     paths = api.ask("GET", "openapi.json")["paths"]
     fixed = {path: item for path, item in paths.items() if not path.startswith("/v1/call/")}
     assert len(fixed) > 10
@@ -158,7 +160,6 @@ def test_wrong_http_method_gets_the_allowed_ones(api: Api) -> None:
         response, _ = exchange(api, "PATCH", path.removeprefix("/v1/"))
         allowed = {*map(str.upper, item), *(["HEAD"] if "get" in item else [])}
         assert (response.status, set(response.headers["Allow"].split(", "))) == (405, allowed)
-    assert api.ask("PUT", "call/Counter/increment") == "405 wrong-method"
     for path in "call/Counter/get", "status", "events/Map", "watch/Map":
         response, body = exchange(api, "HEAD", path)
         assert (response.status, body) == (200, None)
@@ -169,6 +170,7 @@ def test_rate_limiter_tells_when_to_retry(api: Api) -> None:
     assert exchange(api, *acquire)[0].status == 200
     response, problem = exchange(api, *acquire)
     assert problem["exception"]["name"] == "RateLimitedError"
+    assert "Retry-After" in response.headers
     assert 90 < int(response.headers["Retry-After"]) <= 100
 
 
@@ -193,7 +195,7 @@ def test_retry_may_have_another_order_of_keys(api: Api) -> None:
 
 def test_durations_and_times_are_read_as_people_write_them(api: Api) -> None:
     for ttl in 90, 90.0, "90", "90s", "1m30s", "1.5m":
-        assert api.ask("POST", "sessions", {"ttl": ttl})["ttl"] == 90
+        assert exchange(api, "POST", "sessions", {"ttl": ttl})[1].get("ttl") == 90, ttl
     for ttl in "2h", "1500ms", "-5s", "soon", None:
         assert api.ask("POST", "sessions", {"ttl": ttl}) == "400 bad-request"
     api.ask("POST", "call/Counter/increment?name=timed")
@@ -232,6 +234,7 @@ def test_calls_and_streams_have_safe_integers_on_request(api: Api, query: str) -
 
 
 def test_every_route_and_command_has_safe_integers_on_request(api: Api, cluster: Cluster) -> None:
+    assert cluster.run("upgrade", JOBS, "-b", cluster.bootstrap, folder=HERE).returncode == 0
     api.ask("POST", "call/AtomicReference/set?name=ids", [LARGE])
     assert api.ask("GET", "call/AtomicReference/get?name=ids")[:3] == LARGE[:3]
     assert api.ask("GET", "call/AtomicReference/get?ints=big") == "400 bad-request"

@@ -184,6 +184,8 @@ def test_copy_of_a_guarded_proxy_is_guarded(
 def test_slow_listener_does_not_delay_others() -> None:
     with Cluster(1, options=["--session-timeout", "2"]) as cluster:
         lock = Lock(cluster.address, name="listener")
+        # Its call waits for as long as the replica is paused.
+        lock.session.on_change(lambda _: Counter(session=lock.session).increment())
         lock.acquire()
         session, was_called, leave = lock.session, threading.Event(), threading.Event()
         session.on_change(lambda _: leave.wait(LONG))

@@ -85,6 +85,15 @@ def filled(cluster: Cluster, queue: str) -> Iterator[Jobs]:
         yield jobs
 
 
+def test_jobs_have_only_safe_integers(cluster, run):
+    with Jobs(cluster.address, name="integers") as jobs:
+        jobs.start("charge", [2**53], id="large")
+    for words in ["list", "integers"], ["show", "integers", "large"]:
+        printed = run(*words, "--json").stdout
+        assert run(*words, "--json", "--safe-ints").stdout == printed
+    assert json.loads(printed)["arguments"] == str(2**53)
+
+
 @pytest.fixture
 def worker(cluster, tmp_path):
     (tmp_path / "billing.py").write_text(TASKS)
