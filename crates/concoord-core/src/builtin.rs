@@ -31,6 +31,7 @@ pub mod election;
 pub mod event;
 mod exact_numbers;
 pub mod group_membership;
+pub mod keyspace;
 pub mod lock;
 pub mod lockingqueue;
 pub mod log;
@@ -66,6 +67,7 @@ pub fn classes() -> Classes {
         .with_built_in(Version::V1, doublebarrier::DoubleBarrier::default)
         .with_built_in(Version::V1, election::Election::default)
         .with_built_in(Version::V1, event::EventObject::default)
+        .with_built_in(Version::V2, keyspace::Keyspace::default)
         .with_built_in(Version::V1, lock::Lock::default)
         .with_built_in(Version::V1, lock::Lock::reentrant)
         .with_built_in(Version::V1, lockingqueue::LockingQueue::default)

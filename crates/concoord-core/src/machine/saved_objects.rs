@@ -142,6 +142,9 @@ fn visit_object<E: From<RestoreError>>(
             records.push(record);
             next = items.next_of(id)?;
         }
+        if !container.is_item(&records) {
+            continue;
+        }
         let item = container.saved(&records)?;
         let expires = item.timer.and_then(|timer| due.get(&timer).copied());
         take(SavedPart::Item(item, expires))?;

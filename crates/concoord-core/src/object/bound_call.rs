@@ -1,6 +1,7 @@
 //! The arguments of a call, bound to the parameters of its method.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::value::{
@@ -65,6 +66,17 @@ impl<'a> BoundCall<'a> {
         let positional = arguments.positional.iter().copied().map(encoded);
         let keyword = arguments.keyword.iter().map(|(name, bytes)| (*name, encoded(bytes)));
         Self::bind(interface, method, positional, keyword, result_limit, version)
+    }
+
+    /// Binds keyword arguments to another method of the same class.
+    pub(crate) fn inner<'b>(
+        &self,
+        method: &str,
+        keyword: BTreeMap<&'b str, &'b Value>,
+    ) -> Result<BoundCall<'b>, Exception> {
+        let Self { interface, result_limit, version, .. } = *self;
+        let keyword = keyword.into_iter().map(|(name, it)| (name, Argument::Decoded(it)));
+        BoundCall::bind(interface, method, std::iter::empty(), keyword, result_limit, version)
     }
 
     fn bind(

@@ -23,6 +23,11 @@ pub trait Container {
         None
     }
 
+    /// Returns whether the argument of [`Container::saved`] is an item, and not other data.
+    fn is_item(&self, _records: &[(Bytes, Bytes)]) -> bool {
+        true
+    }
+
     /// Decodes one item of any object of this class. `records` are the saved items whose keys begin
     /// with the same eight bytes.
     ///

@@ -819,3 +819,147 @@ class Election(_Held):
     @_read
     def candidates(self) -> list[Any]:
         """Return the values of the waiting candidates, in order."""
+
+class Keyspace:
+    """Keys with revisions and leases. etcd's clients use the object with the name `etcd`.
+
+    Keys and values are bytes; a str is taken as UTF-8. An entry is the tuple `(key, value,
+    create_revision, mod_revision, version, lease)`. `key` selects one key, with `end` those before
+    that, and with `prefix` all that start with it. A call with `within` refuses a lease that has a
+    key outside of these prefixes.
+    """
+
+    def __init__(self) -> None: ...
+    @_call
+    def __concoordinit__(self) -> None:
+        """Delete all keys and leases. The revision does not go back."""
+    @_read
+    def get(self, key: bytes | str, revision: int = 0) -> bytes | None:
+        """Return the value of a key, now or at a past revision. Return None if it is absent."""
+    @_adds
+    @_call
+    def put(
+        self,
+        key: bytes | str,
+        value: bytes | str = b"",
+        lease: int = 0,
+        previous: bool = False,
+        keep_value: bool = False,
+        keep_lease: bool = False,
+        within: list[bytes | str] | None = None,
+    ) -> dict[str, Any]:
+        """Set a key. Return the new `revision`, and with `previous` the old entry in `entries`."""
+    @_call
+    def delete(
+        self, key: bytes | str, end: bytes | str = b"", prefix: bool = False, previous: bool = False
+    ) -> dict[str, Any]:
+        """Delete keys. Return their `count`, the `revision`, and with `previous` the `entries`."""
+    @_read
+    def range(
+        self,
+        key: bytes | str,
+        end: bytes | str = b"",
+        prefix: bool = False,
+        revision: int = 0,
+        limit: int = 0,
+        keys_only: bool = False,
+        count_only: bool = False,
+        sort_by: str = "key",
+        descending: bool = False,
+        min_create_revision: int = 0,
+        max_create_revision: int = 0,
+        min_mod_revision: int = 0,
+        max_mod_revision: int = 0,
+        rest: object = None,
+    ) -> dict[str, Any]:
+        """Return the `entries` of keys, whether there are `more`, their `count` and the `revision`.
+
+        A result above 512 KiB has a `rest`. Pass it with the same arguments to get the next part.
+        That also continues the `entries` of a write.
+        """
+    @_adds
+    @_call
+    def txn(
+        self,
+        compare: list[Any] | None = None,
+        success: list[Any] | None = None,
+        failure: list[Any] | None = None,
+    ) -> dict[str, Any]:
+        """Run the requests of `success` if all comparisons hold, and else those of `failure`.
+
+        A comparison is like `("a", "version", "==", 0)`, and a request like `("put", {"key": "a",
+        "value": "1"})`. Return whether it has `succeeded`, the `results` and the `revision`.
+        """
+    @_call
+    def deleting_txn(
+        self,
+        compare: list[Any] | None = None,
+        success: list[Any] | None = None,
+        failure: list[Any] | None = None,
+    ) -> dict[str, Any]:
+        """Run a `txn` without puts. A cluster above its quota allows that."""
+    @_read
+    def reading_txn(
+        self,
+        compare: list[Any] | None = None,
+        success: list[Any] | None = None,
+        failure: list[Any] | None = None,
+    ) -> dict[str, Any]:
+        """Run a `txn` that only reads. It needs no log entry."""
+    @_read
+    def changes(
+        self,
+        start: int,
+        key: bytes | str,
+        end: bytes | str = b"",
+        prefix: bool = False,
+        until: int | None = None,
+        position: int = 0,
+    ) -> dict[str, Any]:
+        """Return the `changes` of keys from the revision `start` on, complete up to `revision`.
+
+        Each is an entry and the previous one or None. A deletion has the version 0. A long result
+        has a `position`: pass it with the `start` after `revision` to get the next part.
+        """
+    @_adds
+    @_call
+    def grant(self, ttl: int, lease: int = 0) -> dict[str, Any]:
+        """Create a lease for `ttl` seconds, at least 2. Return its id as `lease`, and its `ttl`."""
+    @_call
+    def renew(self, lease: int, within: list[bytes | str] | None = None) -> dict[str, Any]:
+        """Start the time of a lease again. Return its `ttl`, which is 0 if it has ended."""
+    @_call
+    def revoke(self, lease: int, within: list[bytes | str] | None = None) -> int:
+        """End a lease, and delete its keys. Return the revision."""
+    @_call
+    def lease(
+        self, lease: int, keys: bool = False, within: list[bytes | str] | None = None
+    ) -> dict[str, Any] | None:
+        """Return the `ttl`, `remaining` seconds and `keys` of a lease, or None if it has ended."""
+    @_read
+    def leases(self) -> dict[int, int]:
+        """Return the `ttl` of each lease, by its id."""
+    @_call
+    def compact(self, revision: int) -> int:
+        """Delete the versions that ended up to a revision. Return the present revision."""
+    @_call
+    def limit_history(self, size: int) -> None:
+        """Set how many bytes old versions may take before the oldest revisions are compacted."""
+    @_call
+    def advance(self, revision: int) -> int:
+        """Continue with a new revision of at least this one, and compact up to it. Return it."""
+    @_adds
+    @_call
+    def load(self, entries: list[Any]) -> int:
+        """Add entries of another store, with revisions before that of `advance`. Return how many.
+
+        It omits those whose lease is absent. Watchers see none of them.
+        """
+    @_call
+    def configure(self, name: str, value: str | None = None) -> None:
+        """Set or delete one of the settings that the replicas with `--etcd` share."""
+    @_read
+    def info(self) -> dict[str, Any]:
+        """Return the `revision`, the `compacted` one, the sizes, and the `settings`."""
+    def __len__(self) -> int:
+        """Return the number of keys."""

@@ -21,6 +21,7 @@ __all__ = [
     "CallCancelledError",
     "CallTimeoutError",
     "ClosedError",
+    "CompactedError",
     "ConcoordError",
     "ConflictError",
     "EventsLostError",
@@ -30,6 +31,7 @@ __all__ = [
     "JobCancelledError",
     "JobFailedError",
     "JobInterrupted",
+    "KeyspaceError",
     "LimitError",
     "LockLost",
     "NoHistoryError",
@@ -199,6 +201,14 @@ class EventsLostError(ConcoordError, LookupError):
 
     Start a reader without a position, and then read the object again.
     """
+
+
+class KeyspaceError(ConcoordError, ValueError):
+    """A `Keyspace` has refused a call, and has not changed."""
+
+
+class CompactedError(KeyspaceError):
+    """A `Keyspace` no longer has the revision. Read the present keys, and continue from there."""
 
 
 class ObjectCrashedError(RefusedError):

@@ -67,6 +67,7 @@ fn random_argument(parameter: &Parameter, token: u64, random: &mut SeededRandom)
     match parameter.annotation.split(['[', ' ']).next().unwrap() {
         "int" if parameter.name == "token" => token.into(),
         "int" => random.below(12).into(),
+        "bytes" => random.below(4).to_string().into(),
         "bool" => Value::Bool(random.below(3) > 0),
         "float" => Value::Float(random.below(300) as f64 / 1000.0),
         "list" => Value::List(vec![random_value(random), random_value(random)]),

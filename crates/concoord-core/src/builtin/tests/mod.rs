@@ -27,6 +27,7 @@ fn every_declared_class_exists() {
 fn arguments_for(method: &Method) -> Arguments {
     let required = method.parameters.iter().filter(|parameter| parameter.default.is_none());
     let positional = required.map(|parameter| match parameter.annotation.split('[').next() {
+        Some("bytes | str") => "1".into(),
         Some("list") => Value::List(vec![Value::Int(1)]),
         Some("dict") => Value::Map(vec![(Value::Int(1), Value::Int(1))]),
         _ => Value::Int(1),

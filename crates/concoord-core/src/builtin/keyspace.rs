@@ -1,0 +1,259 @@
+//! Keys with revisions and leases: the data model of etcd.
+//!
+//! The crate `concoord-etcd` translates the requests of etcd's clients to calls of one such object.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `key_versions` | the versions of all keys, and the deletion of old ones |
+//! | `leases` | leases, and the keys that end with them |
+//! | `key_requests` | the arguments of ranges, writes and transactions |
+//! | `key_reads` | ranges and changes, in parts that fit into a reply |
+//! | `key_plan` | decides and checks a request, so that it can't fail halfway |
+//! | `key_writes` | the calls that change keys or leases |
+//! | `keyspace_records` | checkpoints, exports and the console |
+
+mod key_plan;
+mod key_range;
+mod key_reads;
+mod key_requests;
+mod key_versions;
+mod key_writes;
+mod keyspace_error;
+mod keyspace_records;
+mod leases;
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::value::{Exception, Value};
+use serde::{Deserialize, Serialize};
+
+use self::key_plan::Plan;
+pub use self::key_range::{KeyRange, prefix_end, text_or_bytes};
+use self::key_reads::{Fields, Room};
+use self::key_requests::{Delete, Key, Request};
+pub use self::key_requests::{ENTRY_BYTES_MAX, NESTING_MAX, REQUESTS_MAX};
+use self::key_versions::KeyVersions;
+pub use self::keyspace_error::KeyspaceError;
+use self::leases::Leases;
+use super::interface_of;
+use super::tracker::Tracker;
+use crate::error::RestoreError;
+use crate::object::{BoundCall, Container, Context, ItemChange, Items, Object, Output, Reply};
+
+/// The name of the class.
+pub const CLASS: &str = "concoord.object.keyspace.Keyspace";
+
+/// The bytes of old versions above which a new object compacts its oldest revisions.
+const HISTORY_BYTES_DEFAULT: u64 = 128 << 20;
+
+/// How long a revision exists at least. Watchers and the readers of long results get this time,
+/// also if a client compacts at once.
+const COLLECT_DELAY_MS: u64 = 5000;
+
+/// After so many changes, the deletion of old versions pauses for other calls.
+const COLLECTED_MAX: usize = 10_000;
+
+/// The timer for that deletion. All others have the id of their lease, which is never 0.
+const COLLECT_TIMER: u64 = 0;
+
+/// Maximum number of settings, and maximum bytes of each.
+const SETTINGS_MAX: usize = 256;
+const SETTING_BYTES_MAX: usize = 1024;
+
+/// The records of the versions and the leases.
+type Records = Tracker<u64>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Keyspace {
+    versions: KeyVersions,
+    leases: Leases,
+    upkeep: Upkeep,
+    records: Records,
+}
+
+/// The state besides keys and leases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Upkeep {
+    history_limit: u64,
+    /// While [`COLLECT_TIMER`] is set: the revision at the time when it was.
+    collects_until: Option<i64>,
+    settings: BTreeMap<String, String>,
+}
+
+impl Default for Upkeep {
+    fn default() -> Self {
+        let settings = BTreeMap::new();
+        Self { history_limit: HISTORY_BYTES_DEFAULT, collects_until: None, settings }
+    }
+}
+
+impl Object for Keyspace {
+    fn interface(&self) -> &'static Interface {
+        static INTERFACE: LazyLock<&Interface> = LazyLock::new(|| interface_of(CLASS));
+        &INTERFACE
+    }
+
+    fn call(
+        &mut self,
+        call: &BoundCall<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Reply, Exception> {
+        let result = match call.method() {
+            "put" | "delete" | "txn" | "deleting_txn" => self.write(Request::of(call)?, context)?,
+            "grant" => self.grant(call, context)?,
+            "renew" => self.renew(call, context)?,
+            "lease" => self.leases.describe(call, context)?,
+            "revoke" => {
+                let id = call.get("lease")?;
+                self.leases.check(id, key_requests::within(call)?.as_deref())?;
+                self.revoke(id, context);
+                self.versions.revision().into()
+            }
+            "compact" => self.versions.compact(call.get("revision")?)?.into(),
+            "advance" => self.versions.advance(call.get("revision")?, &mut self.records)?.into(),
+            "load" => self.load_entries(call)?.into(),
+            "limit_history" => {
+                self.upkeep.history_limit = call.get("size")?;
+                Value::None
+            }
+            "configure" => self.configure(call.get("name")?, call.get("value")?)?.into(),
+            INIT => {
+                let all = Delete { keys: KeyRange::all(), wants_previous: false };
+                self.write(Request::Delete(all), context)?;
+                for id in self.leases.ttls().into_keys() {
+                    self.revoke(id, context);
+                }
+                Value::None
+            }
+            _ => return Err(call.not_implemented()),
+        };
+        self.schedule_collection(context);
+        Ok(Reply::Value(result))
+    }
+
+    fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception> {
+        let versions = &self.versions;
+        Ok(Output::Value(match call.method() {
+            "get" => {
+                let (Key(key), revision) = (call.get("key")?, call.get::<Option<_>>("revision")?);
+                let at = versions.at_revision(revision.unwrap_or(0))?;
+                versions.find(&key, at.unwrap_or(versions.now())).map(|it| it.value()).into()
+            }
+            "range" | "reading_txn" => {
+                let mut room = Room::default();
+                let fields = Plan::of(self, Request::of(call)?)?.run(&mut |request| {
+                    let Request::Range(range) = request else { unreachable!("it only reads") };
+                    key_reads::range(versions, &range, versions.now(), &mut room)
+                });
+                fields.with_revision(versions.revision())
+            }
+            "changes" => key_reads::changes(versions, call)?,
+            "leases" => self.leases.ttls().into(),
+            "info" => Fields::default()
+                .with("compacted", versions.compacted())
+                .with("keys", versions.len())
+                .with("history_bytes", versions.old_bytes())
+                .with("history_limit", self.upkeep.history_limit)
+                .with("settings", self.upkeep.settings.clone())
+                .with_revision(versions.revision()),
+            "__len__" => versions.len().into(),
+            _ => return Err(call.not_implemented()),
+        }))
+    }
+
+    fn timer_fired(&mut self, timer: u64, context: &mut Context<'_>) {
+        if timer == COLLECT_TIMER {
+            self.collect(context);
+        } else {
+            self.revoke(timer.cast_signed(), context);
+        }
+        self.schedule_collection(context);
+    }
+
+    fn sends_changes(&self) -> bool {
+        true
+    }
+
+    fn is_initial(&self) -> bool {
+        self.versions.is_initial() && self.leases.len() == 0 && self.upkeep == Upkeep::default()
+    }
+
+    fn describe(&self) -> Vec<(&'static str, Value)> {
+        let mut pairs = self.attributes();
+        pairs.extend([("keys", self.versions.len().into()), ("leases", self.leases.len().into())]);
+        pairs
+    }
+
+    fn attributes(&self) -> Vec<(&'static str, Value)> {
+        let versions = &self.versions;
+        vec![("revision", versions.revision().into()), ("compacted", versions.compacted().into())]
+    }
+
+    fn container(&self) -> Option<&dyn Container> {
+        Some(&self.versions)
+    }
+
+    fn items(&self) -> usize {
+        self.versions.stored() + self.leases.len()
+    }
+
+    fn save(&mut self, changes: &mut Vec<ItemChange>) -> Vec<u8> {
+        self.records.save(changes, self.leases.records().chain(self.versions.records()));
+        self.encode_without_items()
+    }
+
+    fn load(&mut self, state: &[u8], items: Items<'_>) -> Result<(), RestoreError> {
+        let mut all = Vec::new();
+        let records = Records::load(items, |key, value| {
+            all.push((key, value));
+            Ok(())
+        })?;
+        *self = Self { records, ..Self::decode(state, all)? };
+        Ok(())
+    }
+}
+
+impl Keyspace {
+    fn configure(&mut self, name: String, value: Option<String>) -> Result<(), Exception> {
+        let settings = &mut self.upkeep.settings;
+        let Some(value) = value else {
+            settings.remove(&name);
+            return Ok(());
+        };
+        let is_full = settings.len() >= SETTINGS_MAX && !settings.contains_key(&name);
+        if is_full || name.len() + value.len() > SETTING_BYTES_MAX {
+            let words = format!("at most {SETTINGS_MAX} settings of {SETTING_BYTES_MAX} bytes fit");
+            return Err(Exception::builtin("ValueError", words));
+        }
+        settings.insert(name, value);
+        Ok(())
+    }
+
+    fn schedule_collection(&mut self, context: &mut Context<'_>) {
+        let (upkeep, revision) = (&mut self.upkeep, self.versions.revision());
+        if upkeep.collects_until.is_none()
+            && self.versions.should_collect(revision, upkeep.history_limit)
+        {
+            upkeep.collects_until = Some(revision);
+            context.set_timer(COLLECT_TIMER, context.after(COLLECT_DELAY_MS));
+        }
+    }
+
+    /// Deletes the versions that are compacted, or that exceed the limit.
+    fn collect(&mut self, context: &mut Context<'_>) {
+        let Some(until) = self.upkeep.collects_until else { return };
+        let mut collected = 0;
+        while self.versions.should_collect(until, self.upkeep.history_limit) {
+            if collected >= COLLECTED_MAX {
+                return context.set_timer(COLLECT_TIMER, context.after(1));
+            }
+            collected += self.versions.collect_one(&mut self.records);
+        }
+        self.upkeep.collects_until = None;
+    }
+}
+
+#[cfg(test)]
+mod tests;

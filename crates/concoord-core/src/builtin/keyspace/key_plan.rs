@@ -1,0 +1,104 @@
+//! Decides the branches of a request, and finds each reason why it could fail.
+//!
+//! All comparisons see the state before the request, also those of nested transactions. So nothing
+//! changes before this is done, and nothing has to be undone.
+
+use concoord_protocol::value::Value;
+
+use super::key_reads::Fields;
+use super::key_requests::{Compare, Put, Request, Target};
+use super::{KeyRange, Keyspace, KeyspaceError};
+
+/// Maximum number of keys in all ranges of a transaction. All other calls wait while it runs.
+const VISITED_KEYS_MAX: usize = 2_000_000;
+
+pub(super) enum Plan {
+    /// A request that is no transaction.
+    Single(Request),
+    Branch {
+        succeeded: bool,
+        steps: Vec<Plan>,
+    },
+}
+
+impl Plan {
+    pub(super) fn of(space: &Keyspace, request: Request) -> Result<Self, KeyspaceError> {
+        let mut planner = Planner { space, keys_left: None };
+        if let Request::Put(put) = &request {
+            // etcd checks the lease first only outside of transactions.
+            planner.check_lease(put)?;
+        }
+        planner.plan(request)
+    }
+
+    /// Runs its requests in order, and returns the result.
+    pub(super) fn run(self, run: &mut dyn FnMut(Request) -> Fields) -> Fields {
+        match self {
+            Self::Single(request) => run(request),
+            Self::Branch { succeeded, steps } => {
+                let results: Vec<Value> = steps.into_iter().map(|it| it.run(run).into()).collect();
+                Fields::default().with("succeeded", succeeded).with("results", results)
+            }
+        }
+    }
+}
+
+struct Planner<'a> {
+    space: &'a Keyspace,
+    /// `None` outside of a transaction.
+    keys_left: Option<usize>,
+}
+
+impl Planner<'_> {
+    fn plan(&mut self, request: Request) -> Result<Plan, KeyspaceError> {
+        let versions = &self.space.versions;
+        match &request {
+            Request::Range(range) => {
+                match &range.rest {
+                    Some(rest) => versions.check_kept(rest.at.revision)?,
+                    None => drop(versions.at_revision(range.revision)?),
+                }
+                self.visit(&range.keys)?;
+            }
+            Request::Put(put) => {
+                let keeps = put.value.is_none() || put.lease.is_none();
+                if keeps && versions.find(&put.key, versions.now()).is_none() {
+                    return Err(KeyspaceError::KeyNotFound);
+                }
+                self.check_lease(put)?;
+            }
+            Request::Delete(delete) => self.visit(&delete.keys)?,
+            Request::Txn(_) => {}
+        }
+        let Request::Txn(txn) = request else { return Ok(Plan::Single(request)) };
+        self.keys_left.get_or_insert(VISITED_KEYS_MAX);
+        txn.compare.iter().try_for_each(|compare| self.visit(&compare.keys))?;
+        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
+        let branch = if succeeded { txn.success } else { txn.failure };
+        let steps = branch.into_iter().map(|it| self.plan(it)).collect::<Result<_, _>>()?;
+        Ok(Plan::Branch { succeeded, steps })
+    }
+
+    fn check_lease(&self, put: &Put) -> Result<(), KeyspaceError> {
+        let lease = put.lease.filter(|id| *id != 0);
+        lease.map_or(Ok(()), |id| self.space.leases.check(id, put.within.as_deref()))
+    }
+
+    fn visit(&mut self, keys: &KeyRange) -> Result<(), KeyspaceError> {
+        if let Some(left) = &mut self.keys_left {
+            let count = self.space.versions.count_stored(keys, *left + 1);
+            *left = left.checked_sub(count).ok_or(KeyspaceError::TooManyKeys)?;
+        }
+        Ok(())
+    }
+
+    /// Whether all keys of a comparison pass it. If there is none, the numbers count as 0.
+    fn holds(&self, Compare { keys, target, holds, bytes, number }: &Compare) -> bool {
+        let versions = &self.space.versions;
+        let mut found = versions.range(keys, versions.now()).peekable();
+        if found.peek().is_none() {
+            return *target != Target::Value && holds(0.cmp(number));
+        }
+        found.all(|change| holds(target.of(change).cmp(&(bytes, *number))))
+    }
+}
