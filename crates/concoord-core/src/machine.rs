@@ -446,6 +446,11 @@ impl Machine {
         }
     }
 
+    /// Like [`Machine::read`], for a call that has no session.
+    pub(crate) fn read_locally(&self, call: &Call) -> Option<Outcome> {
+        calls::read(&self.state, &self.objects, call, RESULT_LIMIT)
+    }
+
     /// Runs a call that only reads. Returns `None` if the object is in the worker.
     pub(crate) fn read(&self, call: &Call) -> Option<Outcome> {
         let Self { state, steps, .. } = self;

@@ -94,6 +94,7 @@ pub use concoord_core::object::{
 pub use concoord_protocol::call::{CallId, Caller, SessionId};
 pub use concoord_protocol::interface::{INIT, Interface, Method};
 pub use concoord_protocol::value::{Arguments, Exception, FromValue, Value};
+pub use node::local_replica::{FrontEndLink, LocalReplica};
 pub use node::node_config::NodeConfig;
 pub use node::node_error::NodeError;
 pub use node::node_thread::Node;

@@ -7,6 +7,7 @@ pub(crate) mod dns_publishers;
 pub(crate) mod driver;
 pub(crate) mod fence_command;
 pub(crate) mod inbox;
+pub(crate) mod local_replica;
 #[cfg(not(feature = "dns"))]
 pub(crate) mod no_dns;
 pub(crate) mod node_config;

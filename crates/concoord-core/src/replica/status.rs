@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use concoord_protocol::call::{Access, Call};
+use concoord_protocol::call::{Access, Call, Outcome};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
@@ -80,6 +80,18 @@ impl Replica {
     #[must_use]
     pub fn access(&self, call: &Call) -> Access {
         self.base.machine.access(call)
+    }
+
+    /// Runs a read-only method of a built-in or embedded object on this replica's state, which may
+    /// lag. Returns `None` for any other call, and if the replica lacks the state of the cluster.
+    #[must_use]
+    pub fn read_locally(&self, call: &Call) -> Option<Outcome> {
+        self.session_secret()?;
+        let writes = |interface: &Interface| !interface.is_read_only(&call.method);
+        if self.interface_of(&call.object.class).is_some_and(writes) {
+            return None;
+        }
+        self.base.machine.read_locally(call)
     }
 
     /// Returns when the tokens with this client name were last revoked, in milliseconds since 1970.

@@ -2,10 +2,11 @@
 //! is no longer valid.
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 
 use concoord_auth::{
-    Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, TokenError, User, announced_bytes,
+    Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, Token, TokenError, User, announced_bytes,
 };
 use concoord_protocol::message::Welcome;
 use jiff::Timestamp;
@@ -99,13 +100,27 @@ impl Authenticator {
                 _ => Err(AuthenticationError::OtherUser { owner, uid }),
             };
         }
-        // A client that shares this key file may already use a key that was just added.
-        self.keys.reload();
-        let key = self.keys.ring().signer(&token).ok_or(TokenError::UnknownKey)?;
-        let identity = self.keys.ring().verify(&token, Timestamp::now())?;
-        self.check(&identity, key)?;
+        let (identity, key) = self.verify(&token)?;
         self.track(connection, identity.clone(), source, key);
         Ok(identity)
+    }
+
+    /// Returns the identity in a token that a front end has got, or why there is none.
+    pub(crate) fn check_token(&self, token: &Token, from: IpAddr) -> Result<Identity, String> {
+        self.verify(token.wire()).map(|(identity, _)| identity).map_err(|error| {
+            let reason = error.to_string();
+            self.audit.refusal("connection_refused", error.identity(), Source::Host(from), &reason);
+            reason
+        })
+    }
+
+    fn verify(&self, token: &[u8]) -> Result<(Identity, PublicKey), AuthenticationError> {
+        // A client that shares this key file may already use a key that was just added.
+        self.keys.reload();
+        let key = self.keys.ring().signer(token).ok_or(TokenError::UnknownKey)?;
+        let identity = self.keys.ring().verify(token, Timestamp::now())?;
+        self.check(&identity, key)?;
+        Ok((identity, key))
     }
 
     /// Makes [`Self::tick`] check this connection.

@@ -14,6 +14,7 @@ use crate::net::peers::Peers;
 use crate::node::config::ReplicaConfig;
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
+use crate::node::local_replica::FrontEnd;
 use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::observe::metrics::Metrics;
@@ -26,6 +27,7 @@ pub(crate) struct Endpoint {
     keys: Rc<ReplicaKeys>,
     pub(crate) audit: Rc<AuditLog>,
     pub(crate) dns: Rc<DnsPublishers>,
+    pub(crate) front_end: Option<Rc<FrontEnd>>,
 }
 
 impl Endpoint {
@@ -35,10 +37,11 @@ impl Endpoint {
         let listener = Rc::new(Listener::new(tcp, local, metrics, &config.advertise)?);
         let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);
         let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
-        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?) })
+        let front_end = config.front_end.take().map(FrontEnd::new);
+        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?), front_end })
     }
 
-    /// Connects an incarnation to the network. The task accepts connections.
+    /// Connects an incarnation to the network. The tasks accept connections, and answer a front end.
     pub(crate) fn attach(
         &self,
         replica: &ReplicaHandle,
@@ -46,8 +49,8 @@ impl Endpoint {
         metrics: &Rc<Metrics>,
         store: &SharedStore,
         history: HistoryReaders,
-    ) -> io::Result<(Rc<Clients>, Peers, Task)> {
-        let Self { listener, keys, audit, dns } = self;
+    ) -> io::Result<(Rc<Clients>, Peers, Vec<Task>)> {
+        let Self { listener, keys, audit, dns, front_end } = self;
         let authenticator =
             Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
         let first_id = getrandom::u64().map_err(io::Error::other)? >> 1;
@@ -63,6 +66,8 @@ impl Endpoint {
         let source = listener.local_addr()?.ip();
         let dialer = Dialer::new(source, replica.clone(), keys.clone(), authenticator.clone());
         let peers = Peers::new(dialer, replica.clone(), inbox.clone(), store.clone());
+        let answering =
+            front_end.clone().map(|it| it.answer(replica.clone(), authenticator.clone()));
         let acceptor = Rc::new(Acceptor {
             listener: listener.clone(),
             keys: keys.clone(),
@@ -72,6 +77,6 @@ impl Endpoint {
             metrics: metrics.clone(),
             peers: peers.incoming(),
         });
-        Ok((clients, peers, Task::spawn(acceptor.run())))
+        Ok((clients, peers, answering.into_iter().chain([Task::spawn(acceptor.run())]).collect()))
     }
 }

@@ -19,6 +19,7 @@ use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::ChosenQuotas;
 
 pub use crate::node::fence_command::FenceSpec;
+use crate::node::local_replica::FrontEndLink;
 use crate::storage::BackupTables;
 
 /// Interval between two ticks, by which the replica measures time.
@@ -63,6 +64,8 @@ pub struct ReplicaConfig {
     pub metrics: Option<TcpListener>,
     /// Accepts the clients of this process.
     pub local_clients: MemoryListener,
+    /// Answers a front end in this process, if there is one.
+    pub front_end: Option<FrontEndLink>,
     /// The hosted objects.
     pub object: ObjectSpec,
     /// Silence after which a session expires.
@@ -217,6 +220,7 @@ impl ReplicaConfig {
             audit_log: None,
             metrics: None,
             local_clients: MemoryListener::default(),
+            front_end: None,
             object,
             session_timeout: limits::SESSION_TIMEOUT,
             dead_timeout: limits::DEAD_TIMEOUT,

@@ -37,6 +37,7 @@ use crate::net::peers::Peers;
 use crate::node::config::{ReplicaConfig, TICK};
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
+use crate::node::local_replica::FrontEnd;
 use crate::node::process_watch::ProcessWatch;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
@@ -138,7 +139,8 @@ struct Driver {
     metrics: Rc<Metrics>,
     started: Instant,
     test_clock: TestClock,
-    _acceptor: Task,
+    front_end: Option<Rc<FrontEnd>>,
+    _network_tasks: Vec<Task>,
     _name_lookup: Option<Task>,
     _fencing: Option<Task>,
 }
@@ -264,6 +266,9 @@ impl Driver {
         let now = self.started.elapsed();
         replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
+        if let Some(front_end) = &self.front_end {
+            front_end.set_applied(replica.applied());
+        }
         if !replica.code().interfaces.is_empty() {
             self.crash_record.borrow_mut().record_progress(replica.last_run_step(), now);
         }

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use concoord_core::replica::Replica;
-use concoord_protocol::call::{Access, Call};
+use concoord_protocol::call::{Access, Call, Outcome};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
@@ -51,6 +51,10 @@ impl ReplicaHandle {
 
     pub(crate) fn access(&self, call: &Call) -> Access {
         self.replica.borrow().access(call)
+    }
+
+    pub(crate) fn read_locally(&self, call: &Call) -> Option<Outcome> {
+        self.replica.borrow().read_locally(call)
     }
 
     /// Calls `read` with the interface of a class, if the cluster has that class.

@@ -83,7 +83,7 @@ impl Driver {
         let metrics = Rc::new(Metrics::new(handle.clone(), history.clone()));
         let readers =
             HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
-        let (clients, peers, acceptor) =
+        let (clients, peers, network_tasks) =
             endpoint.attach(&handle, &inbox, &metrics, &store.shared, readers)?;
         let fence = |spec| Task::spawn(fence_when_needed(spec, handle.clone(), inbox.clone()));
         let fencing = config.fence.clone().map(fence);
@@ -111,7 +111,8 @@ impl Driver {
             metrics,
             started: Instant::now(),
             test_clock: TestClock::from_environment(),
-            _acceptor: acceptor,
+            front_end: endpoint.front_end.clone(),
+            _network_tasks: network_tasks,
             _name_lookup: lookup,
             _fencing: fencing,
         })
