@@ -28,6 +28,7 @@ mod identity;
 mod key;
 mod key_file;
 mod password;
+pub mod pem_files;
 mod rights;
 mod signature;
 pub mod tls;

@@ -97,6 +97,15 @@ impl Rights {
         starts.min()
     }
 
+    /// Returns the prefixes of the keys of etcd's API for which a client has this right.
+    pub fn key_prefixes(&self, right: Right) -> impl Iterator<Item = &str> {
+        let granted = self.iter().filter(move |(granted, _)| *granted >= right);
+        granted.filter_map(|(_, pattern)| {
+            let prefix = pattern.object.0.first()?;
+            (*pattern == Pattern::of_keys(prefix)).then_some(prefix.as_str())
+        })
+    }
+
     /// Returns whether one pattern gives the right for all methods of all objects.
     pub(crate) fn allows_all(&self, right: Right) -> bool {
         self.iter().filter(|(granted, _)| *granted >= right).any(
@@ -124,6 +133,13 @@ pub struct Pattern {
 }
 
 impl Pattern {
+    /// Returns the pattern for the keys of etcd's API that start with a prefix. It matches no object,
+    /// since no class can have the name in it.
+    #[must_use]
+    pub fn of_keys(prefix: &str) -> Self {
+        format!("etcd-keys/{}*", quote(prefix)).parse().expect("a quoted name is valid")
+    }
+
     fn matches(&self, class: &str, object: &str, method: &str) -> bool {
         self.object.matches(object) && self.covers(class, method)
     }
@@ -299,6 +315,18 @@ mod tests {
         let found = [None, Some("a"), Some("by"), Some("c"), Some("d")]
             .map(|after| rights.next_start("C", after, "m"));
         assert_eq!(found, [Some("b"), Some("b"), Some("b"), Some("d"), None]);
+    }
+
+    #[test]
+    fn only_patterns_of_keys_give_prefixes() {
+        let others = ["*", "a*", "etcd-keys/b", "etcd-keys/c*d", "etcd-keys/e*.get"];
+        let rights = others
+            .iter()
+            .fold(Rights::default(), |rights, it| rights.with(Right::Admin, it.parse().unwrap()))
+            .with(Right::Read, Pattern::of_keys(""))
+            .with(Right::Call, Pattern::of_keys("/a.b/*"));
+        assert!(rights.key_prefixes(Right::Read).eq(["", "/a.b/*"]));
+        assert!(rights.key_prefixes(Right::Call).eq(["/a.b/*"]));
     }
 
     #[test]

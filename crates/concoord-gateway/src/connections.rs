@@ -5,20 +5,19 @@ use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use concoord_auth::pem_files::{CertificateError, read_certificates, read_private_key};
 use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
@@ -55,41 +54,16 @@ const TICK: Duration = Duration::from_millis(250);
 /// A certificate chain with its private key.
 pub struct Certificate(TlsAcceptor);
 
-/// Why a certificate can't be used.
-#[derive(Debug, thiserror::Error)]
-pub enum CertificateError {
-    /// A file can't be read, or is not in the PEM format.
-    #[error("{}: {}", .0.display(), .1)]
-    File(PathBuf, pem::Error),
-    /// The key does not belong to the certificate, or is of an unknown kind.
-    #[error("the certificate or its key can't be used: {0}")]
-    Invalid(#[from] rustls::Error),
-}
-
 impl Certificate {
     /// Reads two PEM files.
     ///
     /// # Errors
     /// See [`CertificateError`].
     pub fn load(chain: &Path, key: &Path) -> Result<Self, CertificateError> {
-        let read = |path| {
-            let text = concoord_os::decode_text(&std::fs::read(path).map_err(pem::Error::Io)?);
-            // The lines are indented if they were copied from a YAML file.
-            Ok(text
-                .lines()
-                .flat_map(|line| [concoord_os::unpadded(line), "\n"])
-                .collect::<String>())
-        };
-        let chain = read(chain)
-            .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect())
-            .map_err(|error| CertificateError::File(chain.into(), error))?;
-        let key = read(key)
-            .and_then(|text| PrivateKeyDer::from_pem_slice(text.as_bytes()))
-            .map_err(|error| CertificateError::File(key.into(), error))?;
         let config = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
-            .with_single_cert(chain, key)?;
+            .with_single_cert(read_certificates(chain)?, read_private_key(key)?)?;
         Ok(Self(Arc::new(config).into()))
     }
 }

@@ -45,7 +45,9 @@ use concoord::Bootstrap;
 use concoord_auth::Token;
 use concoord_protocol::address::Address;
 
-pub use self::connections::{Certificate, CertificateError, serve, serve_stream};
+pub use concoord_auth::pem_files::CertificateError;
+
+pub use self::connections::{Certificate, serve, serve_stream};
 pub use self::site::{AllowedOrigin, OriginError};
 
 /// The configuration of a gateway.
