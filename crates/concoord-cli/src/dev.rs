@@ -49,6 +49,10 @@ pub(crate) struct Options {
     /// Let the pages of this site use the gateway, such as `http://localhost:5173`; may be repeated
     #[arg(long, value_name = "ORIGIN")]
     allow_origin: Vec<AllowedOrigin>,
+    /// Also serve etcd's API, to anybody on this host, from this port on [default: 2379]
+    #[cfg(feature = "etcd")]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "2379")]
+    etcd: Option<u16>,
     /// The Python in which the classes can be imported
     #[arg(long)]
     python: Option<PathBuf>,
@@ -78,6 +82,10 @@ pub(crate) fn run(
             first_classes: classes,
             python,
             addresses: free_addresses()?,
+            #[cfg(feature = "etcd")]
+            etcd_addresses: options.etcd.map(etcd_addresses).transpose()?.unwrap_or_default(),
+            #[cfg(not(feature = "etcd"))]
+            etcd_addresses: Vec::new(),
             folder: folder.path().into(),
         });
         if !cluster.has_default_address() {
@@ -181,6 +189,18 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
 fn free_addresses() -> Result<Vec<SocketAddr>, Failure> {
     let listeners = [(); 3].map(|()| address_options::listen(Ipv4Addr::LOCALHOST.into(), None));
     listeners.into_iter().map(|it| it?.local_addr().map_err(Failure::failed)).collect()
+}
+
+/// Returns this port, and the next two that are free. With 0, it returns any free ports.
+#[cfg(feature = "etcd")]
+fn etcd_addresses(port: u16) -> Result<Vec<SocketAddr>, Failure> {
+    let bind = |port| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let first = bind(port).map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}. Try --etcd=PORT"))
+    })?;
+    let later = (port..u16::MAX).filter_map(|it| bind(if port == 0 { 0 } else { it + 1 }).ok());
+    let listeners: Vec<_> = [first].into_iter().chain(later).take(3).collect();
+    listeners.iter().map(|listener| listener.local_addr().map_err(Failure::failed)).collect()
 }
 
 /// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.

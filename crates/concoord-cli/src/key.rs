@@ -84,6 +84,12 @@ pub(crate) struct NewToken {
     /// Also allow __concoordinit__ and the removal of objects; may be repeated
     #[arg(long, value_name = "PATTERN")]
     admin: Vec<Pattern>,
+    /// Allow reading the keys of etcd's API that start with this; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    read_keys: Vec<String>,
+    /// Allow reading and writing them; '' means all keys
+    #[arg(long, value_name = "PREFIX")]
+    write_keys: Vec<String>,
     /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
     #[arg(long, value_name = "WHEN", value_parser = last_day)]
     expires: Option<Date>,
@@ -145,11 +151,16 @@ fn list(path: &Path, as_json: bool) -> Result<(), Failure> {
 }
 
 fn create_token(options: &NewToken) -> Result<(), Failure> {
-    let NewToken { name, read, call, admin, expires, output, key } = options;
+    let NewToken { name, read, call, admin, read_keys, write_keys, expires, output, key } = options;
     let mut rights = Rights::default();
     for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
         for pattern in patterns {
             rights = rights.with(right, pattern.clone());
+        }
+    }
+    for (right, prefixes) in [(Right::Read, read_keys), (Right::Call, write_keys)] {
+        for prefix in prefixes {
+            rights = rights.with(right, Pattern::of_keys(prefix));
         }
     }
     if rights == Rights::default() {

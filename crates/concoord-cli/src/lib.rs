@@ -20,6 +20,10 @@ mod dns;
 mod dns_check;
 #[cfg(feature = "dns")]
 mod dns_options;
+#[cfg(feature = "etcd")]
+mod etcd_command;
+#[cfg(feature = "etcd")]
+mod etcd_options;
 mod events_command;
 mod exit;
 mod export;
@@ -71,9 +75,10 @@ use exit::{EXIT_CODES, Failure};
 use output::note;
 
 /// The subcommands that a build may lack, each with its Cargo feature.
-const OPTIONAL_COMMANDS: [(&str, &str); 6] = [
+const OPTIONAL_COMMANDS: [(&str, &str); 7] = [
     ("dev", "gateway"),
     ("dns", "dns"),
+    ("etcd", "etcd"),
     ("gateway", "gateway"),
     ("route53", "route53"),
     ("route53id", "route53"),
@@ -145,6 +150,10 @@ enum Command {
     Snapshot(snapshot::Command),
     /// Write the objects of a cluster or a backup as JSON Lines
     Export(export::Options),
+    /// Move in from etcd
+    #[command(subcommand)]
+    #[cfg(feature = "etcd")]
+    Etcd(etcd_command::Command),
     /// Copy or rotate the cluster key, and create or revoke tokens for programs
     #[command(subcommand)]
     Key(key::Command),
@@ -258,6 +267,8 @@ fn run(
         Some(Command::Worker(options)) => Err(worker::run(&options, python)),
         Some(Command::Jobs(options)) => jobs::run(&options),
         Some(Command::Snapshot(command)) => snapshot::run(&command, python),
+        #[cfg(feature = "etcd")]
+        Some(Command::Etcd(command)) => etcd_command::run(&command),
         Some(Command::Key(command)) => key::run(&command),
         Some(Command::Object(options)) => object::run(&options, python),
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),

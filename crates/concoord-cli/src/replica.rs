@@ -1,5 +1,6 @@
 //! `concoord replica`: runs a replica until it is stopped.
 
+mod class_spelling;
 mod folder_choice;
 mod ready_notice;
 
@@ -23,17 +24,19 @@ use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig
 use concoord_server::observe::logging;
 use concoord_server::storage::stored_class;
 use rustix::process::{Pid, Signal, getppid};
-use strsim::jaro_winkler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
 use super::address_options::AddressOptions;
 use super::cluster_options::{KeyOption, with_key};
 #[cfg(feature = "dns")]
 use super::dns_options::DnsOptions;
+#[cfg(feature = "etcd")]
+use super::etcd_options::EtcdOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::listen_address::host_and_port;
 use super::logger;
@@ -49,9 +52,6 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a replica without `-o` asks for the class of the cluster.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Similarity of two names, between 0 and 1, above which one is probably meant to be the other.
-const SIMILARITY_MIN: f64 = 0.85;
 
 /// How long a fence command may take: enough to switch a host off.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -153,6 +153,9 @@ pub(crate) struct Options {
     #[cfg(feature = "dns")]
     #[command(flatten)]
     dns: DnsOptions,
+    #[cfg(feature = "etcd")]
+    #[command(flatten)]
+    etcd: EtcdOptions,
 }
 
 /// An empty command, as from a variable that is not set, would succeed and end nothing.
@@ -215,6 +218,8 @@ pub(crate) fn run(
     #[cfg(feature = "dns")]
     options.dns.configure(&mut config, listening)?;
     folder_options.check(&config)?;
+    #[cfg(feature = "etcd")]
+    options.etcd.start(&mut config, listening)?;
     // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
     // member, and would then create no cluster.
     let is_new = config
@@ -303,25 +308,6 @@ fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
     })?;
     listener.set_nonblocking(true).map_err(Failure::failed)?;
     Ok(listener)
-}
-
-/// Fails if the class is a mistyped built-in one, and names that one.
-pub(crate) fn check_spelling(class: &str) -> Result<(), Failure> {
-    if !class.starts_with("concoord.object.") || builtin::built_in(class).is_some() {
-        return Ok(());
-    }
-    let name = |class: &str| class.rsplit('.').next().unwrap_or_default().to_lowercase();
-    let similarity = |known: &str| jaro_winkler(&name(known), &name(class));
-    let closest = concoord_protocol::builtin::class_names()
-        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-    match closest.filter(|closest| similarity(closest) > SIMILARITY_MIN) {
-        Some(closest) => {
-            let text = format!("there is no class {class}: did you mean {closest}?");
-            Err(Failure::new(Exit::Object, text))
-        }
-        // The package has more classes, which the worker loads.
-        None => Ok(()),
-    }
 }
 
 /// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
@@ -467,27 +453,4 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
     worker.cache = options.cache.unwrap_or_default();
     ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_mistyped_built_in_classes_are_refused() {
-        for wrong in ["counters.Counter", "counter.Counters", "counter", "Counter"] {
-            let failure = check_spelling(&format!("concoord.object.{wrong}")).unwrap_err();
-            assert_eq!(failure.exit, Exit::Object);
-            let end = ": did you mean concoord.object.counter.Counter?";
-            assert!(failure.message.ends_with(end), "{}", failure.message);
-        }
-        // Python hosts these.
-        for class in ["bank.Bank", "binarytree.BinaryTree", "jobmanager.JobManager", "stack.Stack"]
-        {
-            check_spelling(&format!("concoord.object.{class}")).unwrap();
-        }
-        for class in concoord_protocol::builtin::class_names().chain(["counters.Counter"]) {
-            check_spelling(class).unwrap();
-        }
-    }
 }

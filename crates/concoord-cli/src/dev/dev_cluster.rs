@@ -29,6 +29,8 @@ pub(super) struct DevCluster {
     pub(super) first_classes: Vec<String>,
     pub(super) python: PathBuf,
     pub(super) addresses: Vec<SocketAddr>,
+    /// Where each replica serves etcd's API; empty if they don't.
+    pub(super) etcd_addresses: Vec<SocketAddr>,
     pub(super) folder: PathBuf,
 }
 

@@ -22,6 +22,9 @@ pub(super) fn instructions(
     token: &Token,
 ) -> String {
     let classes = Vec::from_iter(interfaces.iter().map(|it| it.class.as_str())).join(", ");
+    let urls = Vec::from_iter(cluster.etcd_addresses.iter().map(|it| format!("http://{it}")));
+    let etcd =
+        if urls.is_empty() { String::new() } else { format!("etcd:     {}\n", urls.join(",")) };
     format!(
         "Three replicas of {classes} are running. Paste this into Python:
 
@@ -29,7 +32,7 @@ import concoord
 {examples}
 
 Console:  http://{gateway}/#token={token}
-Key file: {key_file}
+{etcd}Key file: {key_file}
 
 To add a class, run `{upgrade} module.Class` in this folder.
 Ctrl-C stops the replicas and deletes their data.",

@@ -119,6 +119,10 @@ impl Shared {
             command.args(cluster.first_classes.iter().flat_map(|class| ["-o", class]));
         }
         command.args(["-p", &port, "--data-dir"]).arg(cluster.folder.join(&port));
+        let mut etcd_addresses = cluster.addresses.iter().zip(&cluster.etcd_addresses);
+        if let Some((_, etcd)) = etcd_addresses.find(|(own, _)| **own == self.address) {
+            command.args(["--etcd", &etcd.to_string(), "--etcd-anonymous"]);
+        }
         command.args(["--parent", &std::process::id().to_string()]);
         if std::env::var_os(FILTER_VARIABLE).is_none() {
             command.env(FILTER_VARIABLE, "warn,worker=info");

@@ -1,0 +1,145 @@
+//! What the front end knows about its replica and its cluster. It asks ten times a second.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord::tokio::Client;
+use concoord::{Bootstrap, ObjectName, Options, Status, Value};
+use concoord_core::builtin::keyspace::CLASS;
+use concoord_protocol::call::Origin;
+use concoord_protocol::quota::{QuotaStatus, Refusing};
+use concoord_server::LocalReplica;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::OBJECT;
+use crate::api::ResponseHeader;
+use crate::fields::{Fields, Keywords};
+use crate::problem::Problem;
+
+/// How long a request may wait for the cluster, as in etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After this time without a leader, clients that demand one are sent away. An election is shorter.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The beginnings of the names of settings. The address of a replica or the id of a member follows.
+pub(crate) const URL_SETTING: &str = "url ";
+pub(crate) const ALARM_SETTING: &str = "alarm ";
+
+pub(crate) struct Cluster {
+    pub(crate) replica: LocalReplica,
+    bootstrap: Bootstrap,
+    /// `None` until the replica has served calls, so that no setting of the past is taken as present.
+    facts: watch::Sender<Option<Rc<Facts>>>,
+    is_leaderless: watch::Sender<bool>,
+}
+
+pub(crate) struct Facts {
+    pub(crate) status: Status,
+    pub(crate) quotas: Option<QuotaStatus>,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+impl Facts {
+    /// Returns the settings whose names begin like this, with the rest of their names.
+    pub(crate) fn settings_of(&self, kind: &str) -> impl Iterator<Item = (&str, &str)> {
+        self.settings.iter().filter_map(move |(name, it)| Some((name.strip_prefix(kind)?, &**it)))
+    }
+
+    pub(crate) fn is_above_quota(&self) -> bool {
+        self.quotas.is_some_and(|quotas| quotas.refusing > Refusing::Nothing)
+    }
+
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.settings_of(ALARM_SETTING).next().is_some()
+    }
+}
+
+impl Cluster {
+    pub(crate) fn new(replica: LocalReplica, bootstrap: Bootstrap) -> Self {
+        let (facts, is_leaderless) = (watch::Sender::new(None), watch::Sender::new(false));
+        Self { replica, bootstrap, facts, is_leaderless }
+    }
+
+    /// Keeps the facts up to date. It never returns.
+    pub(crate) async fn follow(&self) {
+        let mut ready_at = Instant::now();
+        loop {
+            if self.refresh().await.is_ok_and(|facts| facts.status.ready) {
+                ready_at = Instant::now();
+            }
+            let is_lost = ready_at.elapsed() > LEADERLESS_TIMEOUT;
+            self.is_leaderless.send_if_modified(|it| std::mem::replace(it, is_lost) != is_lost);
+            sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    /// Reads the facts from the replica.
+    pub(crate) async fn refresh(&self) -> Result<Rc<Facts>, Problem> {
+        let (status, quotas) = self.replica.status().await?;
+        if !status.ready && self.facts().is_none() {
+            return Err(Problem::Unavailable(status.reason));
+        }
+        let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
+        let (revision, compacted) = (info.int("revision"), info.int("compacted"));
+        let settings = info.take("settings").to().unwrap_or_default();
+        let facts = Rc::new(Facts { status, quotas, revision, compacted, settings });
+        self.facts.send_replace(Some(Rc::clone(&facts)));
+        Ok(facts)
+    }
+
+    pub(crate) fn facts(&self) -> Option<Rc<Facts>> {
+        self.facts.borrow().clone()
+    }
+
+    /// Like [`Cluster::facts`], but waits for a replica that starts.
+    pub(crate) async fn await_facts(&self) -> Result<Rc<Facts>, Problem> {
+        if let Some(facts) = self.facts() {
+            return Ok(facts);
+        }
+        drop(timeout(REQUEST_TIMEOUT, self.facts.subscribe().wait_for(Option::is_some)).await);
+        self.refresh().await
+    }
+
+    pub(crate) fn is_leaderless(&self) -> bool {
+        *self.is_leaderless.borrow()
+    }
+
+    /// Waits until the replica has had no leader for a while.
+    pub(crate) async fn leaderless(&self) {
+        drop(self.is_leaderless.subscribe().wait_for(|it| *it).await);
+    }
+
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        self.facts.borrow().as_ref().map(|facts| ResponseHeader {
+            cluster_id: facts.status.view.as_ref().map_or(0, |view| view.cluster.0),
+            member_id: facts.status.replica.id.0,
+            revision,
+            raft_term: facts.status.term,
+        })
+    }
+
+    /// Runs a read-only method on the state of this replica, which may lag.
+    pub(crate) async fn read_locally(
+        &self,
+        method: &str,
+        keywords: Keywords,
+    ) -> Result<Value, Problem> {
+        let object = ObjectName { class: CLASS.into(), name: OBJECT.into() };
+        Ok(self.replica.read(object, method, &keywords.into()).await?)
+    }
+
+    /// Opens a session for the calls of an identity. The history shows its name.
+    pub(crate) async fn connect(&self, name: &str) -> Result<Client, Problem> {
+        let origin = Origin { program: format!("etcd {name}"), ..Origin::default() };
+        let options =
+            Options { timeout: REQUEST_TIMEOUT, class: Some(CLASS.into()), name: OBJECT.into() };
+        Ok(Client::connect_for(origin, self.bootstrap.clone(), options).await?)
+    }
+}

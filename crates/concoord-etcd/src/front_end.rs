@@ -1,0 +1,99 @@
+//! The thread that serves the port.
+
+use std::io;
+use std::net::TcpListener;
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord::Bootstrap;
+use concoord_server::LocalReplica;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use crate::access::{Access, AccessConfig};
+use crate::cluster::{Cluster, URL_SETTING};
+use crate::fields::Keywords;
+use crate::problem::Problem;
+use crate::routes::Router;
+use crate::transport::{self, ServerTls};
+
+/// How often the front end checks that the cluster knows its URL.
+const ADVERTISE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The configuration of a front end.
+pub struct EtcdConfig {
+    /// The port. It must not block.
+    pub listener: TcpListener,
+    /// The URL at which clients reach it, for the list of members.
+    pub url: String,
+    /// With it, the port serves only TLS.
+    pub tls: Option<ServerTls>,
+    /// Who may use it.
+    pub access: AccessConfig,
+}
+
+/// Serves etcd's API on a new thread, until the process ends. `bootstrap` must reach the same
+/// replica through memory.
+///
+/// # Errors
+/// If the system can't provide the thread or its runtime.
+pub fn start(config: EtcdConfig, replica: LocalReplica, bootstrap: Bootstrap) -> io::Result<()> {
+    let (started_tx, started_rx) = std::sync::mpsc::channel();
+    let run = move || {
+        let EtcdConfig { listener, url, tls, access } = config;
+        let opened = concoord_server::runtime().and_then(|runtime| {
+            let listener =
+                runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+            Ok((runtime, listener))
+        });
+        let (runtime, listener) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return drop(started_tx.send(error)),
+        };
+        drop(started_tx);
+        let cluster = Rc::new(Cluster::new(replica, bootstrap));
+        let router = Rc::new(Router::new(Rc::clone(&cluster), Access::new(access, cluster)));
+        runtime.block_on(async {
+            let own = Rc::clone(&router);
+            let answer = async move |request, peer: Rc<_>| own.answer(request, &peer).await;
+            spawn_local(transport::serve(listener, tls, answer));
+            let feed = Rc::clone(&router.feed);
+            spawn_local(async move { feed.follow().await });
+            let cluster = &router.cluster;
+            tokio::join!(cluster.follow(), router.access.follow(), advertise(cluster, &url));
+        });
+    };
+    std::thread::Builder::new().name("concoord-etcd".into()).spawn(run)?;
+    started_rx.recv().map_or(Ok(()), Err)
+}
+
+/// Keeps the URL of this replica in the settings. It never returns.
+async fn advertise(cluster: &Cluster, url: &str) {
+    loop {
+        if let Err(problem) = update_urls(cluster, url).await {
+            tracing::debug!("--etcd: the URL is not stored yet: {problem}");
+        }
+        sleep(ADVERTISE_INTERVAL).await;
+    }
+}
+
+/// Stores the URL unless it is stored, and then deletes those of former members.
+async fn update_urls(cluster: &Cluster, url: &str) -> Result<(), Problem> {
+    let Some(facts) = cluster.facts().filter(|facts| facts.status.ready) else { return Ok(()) };
+    let own = facts.status.replica.address.to_string();
+    if facts.settings_of(URL_SETTING).any(|stored| stored == (&own, url)) {
+        return Ok(());
+    }
+    let members = || facts.status.view.iter().flat_map(|view| &view.members);
+    let stored = facts.settings_of(URL_SETTING).map(|(address, _)| (address, None));
+    let former =
+        stored.filter(|(address, _)| members().all(|(it, _)| it.address.to_string() != *address));
+    let client = cluster.connect("front end").await?;
+    for (address, url) in former.chain([(own.as_str(), Some(url))]) {
+        let name = format!("{URL_SETTING}{address}");
+        client
+            .call("configure", &Keywords::default().with("name", name).with("value", url).into())
+            .await?;
+    }
+    cluster.refresh().await.map(drop)
+}

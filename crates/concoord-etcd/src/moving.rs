@@ -1,0 +1,7 @@
+//! Moves keys from etcd to a cluster, and back.
+
+mod bolt_file;
+mod importing;
+
+pub(crate) use self::bolt_file::snapshot_file;
+pub use self::importing::{ImportError, Imported, import};

@@ -1,0 +1,338 @@
+//! Passes each request to its service.
+
+use std::rc::Rc;
+
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, StatusCode};
+use serde_json::json;
+use tokio::task::spawn_local;
+
+use crate::access::{Access, Credential};
+use crate::api::{Empty, GrantRoleRequest, Message, RoleRequest, UserRequest};
+use crate::budget::{Budget, Charge, REQUEST_BYTES};
+use crate::cluster::Cluster;
+use crate::problem::Problem;
+use crate::services::auth::{self, RootChange};
+use crate::services::{election, kv, lease, maintenance, watch};
+use crate::store::Store;
+use crate::transport::{Encoding, Peer, Replies, Requests, Response, json_response};
+use crate::watching::Feed;
+
+/// The paths of JSON requests without `/v3/`, and the services and methods of gRPC that they mean.
+const JSON_PATHS: &[(&str, &str)] = &[
+    ("kv/range", "KV/Range"),
+    ("kv/put", "KV/Put"),
+    ("kv/deleterange", "KV/DeleteRange"),
+    ("kv/txn", "KV/Txn"),
+    ("kv/compaction", "KV/Compact"),
+    ("watch", "Watch/Watch"),
+    ("lease/grant", "Lease/LeaseGrant"),
+    ("lease/revoke", "Lease/LeaseRevoke"),
+    ("kv/lease/revoke", "Lease/LeaseRevoke"),
+    ("lease/keepalive", "Lease/LeaseKeepAlive"),
+    ("lease/timetolive", "Lease/LeaseTimeToLive"),
+    ("kv/lease/timetolive", "Lease/LeaseTimeToLive"),
+    ("lease/leases", "Lease/LeaseLeases"),
+    ("kv/lease/leases", "Lease/LeaseLeases"),
+    ("lock/lock", "Lock/Lock"),
+    ("lock/unlock", "Lock/Unlock"),
+    ("election/campaign", "Election/Campaign"),
+    ("election/proclaim", "Election/Proclaim"),
+    ("election/leader", "Election/Leader"),
+    ("election/observe", "Election/Observe"),
+    ("election/resign", "Election/Resign"),
+    ("cluster/member/list", "Cluster/MemberList"),
+    ("maintenance/status", "Maintenance/Status"),
+    ("maintenance/alarm", "Maintenance/Alarm"),
+    ("maintenance/defragment", "Maintenance/Defragment"),
+    ("maintenance/hash", "Maintenance/Hash"),
+    ("maintenance/snapshot", "Maintenance/Snapshot"),
+    ("auth/authenticate", "Auth/Authenticate"),
+    ("auth/status", "Auth/AuthStatus"),
+    ("auth/enable", "Auth/AuthEnable"),
+    ("auth/disable", "Auth/AuthDisable"),
+    ("auth/user/add", "Auth/UserAdd"),
+    ("auth/user/delete", "Auth/UserDelete"),
+    ("auth/user/grant", "Auth/UserGrantRole"),
+    ("auth/role/add", "Auth/RoleAdd"),
+    ("auth/role/delete", "Auth/RoleDelete"),
+];
+
+/// How many bytes the requests of Authenticate may take together. They have no identity yet.
+const STRANGERS_BYTES_MAX: usize = 64 << 20;
+
+pub(crate) struct Router {
+    pub(crate) cluster: Rc<Cluster>,
+    pub(crate) access: Access,
+    pub(crate) feed: Rc<Feed>,
+    strangers: Budget,
+}
+
+impl Router {
+    pub(crate) fn new(cluster: Rc<Cluster>, access: Access) -> Self {
+        let feed = Rc::new(Feed::new(Rc::clone(&cluster)));
+        Self { cluster, access, feed, strangers: Budget::of(STRANGERS_BYTES_MAX) }
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> Response {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        let json_path =
+            ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|it| path.strip_prefix(it));
+        let (encoding, method) = match json_path {
+            _ if text(&head, CONTENT_TYPE.as_str()).starts_with("application/grpc") => {
+                (Encoding::Grpc, path.rsplit('.').next().unwrap_or(path))
+            }
+            Some(path) if head.method == Method::POST => {
+                let known = JSON_PATHS.iter().find(|(known, _)| *known == path);
+                (Encoding::Json, known.map_or(path, |(_, method)| method))
+            }
+            Some(_) => return plain_error(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
+            None => return self.answer_probe(path).await,
+        };
+        // Any page could make its visitor's browser send a request to a port of that host.
+        if head.headers.contains_key(ORIGIN) {
+            return plain_error(StatusCode::FORBIDDEN, "requests of web pages are not accepted");
+        }
+        let answered = self.answer_method(method, encoding, (&head, body), peer).await;
+        answered.unwrap_or_else(|problem| encoding.refuse(problem))
+    }
+
+    /// Answers what needs no identity: the version and the health.
+    async fn answer_probe(&self, path: &str) -> Response {
+        if path == "/version" {
+            let versions = json!({ "etcdserver": maintenance::VERSION, "etcdcluster": "3.5.0" });
+            return json_response(StatusCode::OK, versions.to_string());
+        }
+        let reason = match (path, self.cluster.refresh().await) {
+            ("/livez", _) => String::new(),
+            ("/health" | "/readyz", Err(problem)) => problem.to_string(),
+            ("/health", Ok(facts)) if facts.has_alarm() || facts.is_above_quota() => {
+                "ALARM NOSPACE".into()
+            }
+            ("/health" | "/readyz", Ok(facts)) => facts.status.reason.clone(),
+            _ => return plain_error(StatusCode::NOT_FOUND, "etcd's API is under /v3/"),
+        };
+        let status =
+            if reason.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let health = json!({ "health": reason.is_empty().to_string(), "reason": reason });
+        json_response(status, health.to_string())
+    }
+
+    async fn answer_method(
+        &self,
+        method: &str,
+        encoding: Encoding,
+        (head, body): (&Parts, Incoming),
+        peer: &Peer,
+    ) -> Result<Response, Problem> {
+        if method == "Auth/Authenticate" {
+            let _charge = self.strangers.reserve(REQUEST_BYTES / 16)?;
+            let request = Requests::new(encoding, body, &self.strangers).single().await?;
+            let response = auth::authenticate((&self.access, &self.cluster), request, peer.ip);
+            return Ok(encoding.answer(&response.await?, &self.strangers));
+        }
+        let caller = match self.access.caller(credential(head, peer), peer.ip).await {
+            // As in etcd, clients may look for the members before they authenticate.
+            Err(Problem::NoIdentity | Problem::InvalidToken) if method == "Cluster/MemberList" => {
+                let members = maintenance::member_list(&self.cluster).await?;
+                return Ok(encoding.answer(&members, &self.strangers));
+            }
+            caller => caller?,
+        };
+        peer.is_known.set(true);
+        let exchange = Exchange {
+            charge: caller.budget.reserve(REQUEST_BYTES)?,
+            encoding,
+            requests: Requests::new(encoding, body, &caller.budget),
+            needs_leader: ["hasleader", "grpc-metadata-hasleader"]
+                .iter()
+                .any(|it| text(head, it) == "true"),
+            store: Store { cluster: Rc::clone(&self.cluster), caller, feed: Rc::clone(&self.feed) },
+        };
+        match method.split_once('/').unwrap_or_default() {
+            ("KV", "Range") => exchange.unary(kv::range).await,
+            ("KV", "Put") => exchange.unary(kv::put).await,
+            ("KV", "DeleteRange") => exchange.unary(kv::delete_range).await,
+            ("KV", "Txn") => exchange.unary(kv::txn).await,
+            ("KV", "Compact") => exchange.unary(kv::compact).await,
+            ("Watch", "Watch") => Ok(exchange.stream(watch::watch)),
+            ("Lease", "LeaseKeepAlive") => Ok(exchange.stream(lease::keep_alive)),
+            // The future of a common request stays small.
+            (service, method) => Box::pin(self.answer_other(service, method, exchange)).await,
+        }
+    }
+
+    async fn answer_other(
+        &self,
+        service: &str,
+        method: &str,
+        exchange: Exchange,
+    ) -> Result<Response, Problem> {
+        match (service, method) {
+            ("Lease", "LeaseGrant") => exchange.unary(lease::grant).await,
+            ("Lease", "LeaseRevoke") => exchange.unary(lease::revoke).await,
+            ("Lease", "LeaseTimeToLive") => exchange.unary(lease::time_to_live).await,
+            ("Lease", "LeaseLeases") => exchange.unary(lease::leases).await,
+            ("Lock", "Lock") => exchange.waiting(election::lock).await,
+            ("Lock", "Unlock") => exchange.unary(election::unlock).await,
+            ("Election", "Campaign") => exchange.waiting(election::campaign).await,
+            ("Election", "Proclaim") => exchange.unary(election::proclaim).await,
+            ("Election", "Leader") => exchange.unary(election::leader).await,
+            ("Election", "Resign") => exchange.unary(election::resign).await,
+            ("Election", "Observe") => Ok(exchange.stream(election::observe)),
+            ("Cluster", "MemberList") => {
+                exchange
+                    .unary(async |_, _: Empty| maintenance::member_list(&self.cluster).await)
+                    .await
+            }
+            ("Maintenance", "Status") => exchange.unary(maintenance::status).await,
+            ("Maintenance", "Alarm") => exchange.unary(maintenance::alarm).await,
+            ("Maintenance", "Defragment") => exchange.unary(maintenance::defragment).await,
+            ("Maintenance", "Hash") => exchange.unary(maintenance::hash).await,
+            ("Maintenance", "Snapshot") => Ok(exchange.stream(maintenance::snapshot)),
+            ("Auth" | "auth", _) => self.answer_auth(method, exchange).await,
+            _ => Err(Problem::Unimplemented(match (service, method) {
+                ("Cluster" | "cluster", _) => {
+                    "`concoord members` adds, promotes and removes replicas"
+                }
+                (_, "MoveLeader" | "transfer-leadership") => {
+                    "a leader hands over when it is stopped, and `concoord status` names it"
+                }
+                (_, "HashKV" | "hashkv") => "replicas compare their state, see `concoord status`",
+                (_, "Downgrade" | "downgrade") => "`concoord snapshot` moves data between releases",
+                _ => "it is no part of the API of etcd 3.5",
+            })),
+        }
+    }
+
+    async fn answer_auth(&self, method: &str, exchange: Exchange) -> Result<Response, Problem> {
+        let change = async |store: &Store, names: &[&str], change| {
+            auth::change_root((&self.access, store), names, change).await
+        };
+        match method {
+            "AuthStatus" => {
+                exchange.unary(async |store, it| auth::status(&self.access, store, it).await).await
+            }
+            "AuthEnable" | "AuthDisable" => {
+                let switch =
+                    if method == "AuthEnable" { RootChange::Enable } else { RootChange::Disable };
+                exchange.unary(async |store, _: Empty| change(store, &[], switch).await).await
+            }
+            "UserAdd" | "UserDelete" => {
+                let user = async |store: &Store, UserRequest { name, password }| {
+                    let is_new = method == "UserAdd";
+                    let what =
+                        if is_new { RootChange::AddUser(password) } else { RootChange::DeleteUser };
+                    change(store, &[&name], what).await
+                };
+                exchange.unary(user).await
+            }
+            "RoleAdd" | "RoleDelete" => {
+                let what =
+                    if method == "RoleAdd" { RootChange::AddRole } else { RootChange::DeleteRole };
+                let role = async |store: &Store, RoleRequest { name, role }| {
+                    change(store, &[&name.max(role)], what).await
+                };
+                exchange.unary(role).await
+            }
+            "UserGrantRole" => {
+                let grant = async |store: &Store, GrantRoleRequest { user, role }| {
+                    change(store, &[&user, &role], RootChange::GrantRole).await
+                };
+                exchange.unary(grant).await
+            }
+            _ => Err(auth::USE_TOKENS),
+        }
+    }
+}
+
+/// A request whose caller is known.
+struct Exchange {
+    store: Store,
+    encoding: Encoding,
+    requests: Requests,
+    /// Whether the client prefers an error to a replica without a leader.
+    needs_leader: bool,
+    charge: Charge,
+}
+
+impl Exchange {
+    /// Answers with one message.
+    async fn unary<T: Message, R: Message>(
+        mut self,
+        service: impl AsyncFnOnce(&Store, T) -> Result<R, Problem>,
+    ) -> Result<Response, Problem> {
+        let request = self.requests.single().await?;
+        if self.needs_leader && self.store.cluster.is_leaderless() {
+            return Err(Problem::NoLeader);
+        }
+        let response = service(&self.store, request).await?;
+        Ok(self.encoding.answer(&response, &self.store.caller.budget))
+    }
+
+    /// Like [`Exchange::unary`], for a request that may wait for other clients.
+    async fn waiting<T: Message, R: Message>(
+        self,
+        service: impl AsyncFnOnce(&Store, T) -> Result<R, Problem>,
+    ) -> Result<Response, Problem> {
+        let needs_leader = self.needs_leader;
+        self.unary(async |store, it| while_allowed(store, needs_leader, service(store, it)).await)
+            .await
+    }
+
+    /// Answers with a stream, which a task of its own fills.
+    fn stream(
+        self,
+        service: impl AsyncFnOnce(&Store, Requests, &Replies) -> Result<(), Problem> + 'static,
+    ) -> Response {
+        let Self { store, encoding, requests, needs_leader, charge } = self;
+        let (response, replies) = encoding.stream(store.caller.budget.clone());
+        spawn_local(async move {
+            let _charge = charge;
+            let ended = tokio::select! {
+                ended = while_allowed(&store, needs_leader, service(&store, requests, &replies)) => ended,
+                () = replies.closed() => Ok(()),
+            };
+            if let Err(problem) = ended {
+                replies.fail(problem).await;
+            }
+        });
+        response
+    }
+}
+
+/// Runs a request until its credential is invalid, or the leader that it needs is lost.
+async fn while_allowed<T>(
+    store: &Store,
+    needs_leader: bool,
+    request: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
+    tokio::select! {
+        biased;
+        () = store.caller.invalidated() => Err(Problem::InvalidToken),
+        () = store.cluster.leaderless(), if needs_leader => Err(Problem::NoLeader),
+        result = request => result,
+    }
+}
+
+/// A token comes before a certificate, so that a proxy with a certificate can pass tokens on.
+fn credential(head: &Parts, peer: &Peer) -> Credential {
+    let token = [text(head, "token"), text(head, AUTHORIZATION.as_str())].into_iter();
+    match token.map(|it| it.strip_prefix("Bearer ").unwrap_or(it)).find(|it| !it.is_empty()) {
+        Some(token) => Credential::Token(token.into()),
+        None => {
+            peer.certificate_name.get().cloned().map_or(Credential::None, Credential::Certificate)
+        }
+    }
+}
+
+fn text<'a>(head: &'a Parts, header: &str) -> &'a str {
+    head.headers.get(header).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn plain_error(status: StatusCode, text: &str) -> Response {
+    json_response(status, json!({ "error": text, "message": text }).to_string())
+}

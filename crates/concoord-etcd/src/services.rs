@@ -1,0 +1,8 @@
+//! etcd's services. Each checks the rights of its caller, and calls the `Keyspace`.
+
+pub(crate) mod auth;
+pub(crate) mod election;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod watch;

@@ -1,0 +1,103 @@
+//! The service Lease. A caller may use a lease if it has the right for all keys of it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tokio::task::spawn_local;
+
+use crate::api::{
+    Empty, HeaderResponse, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use crate::fields::{Fields, Keywords};
+use crate::problem::Problem;
+use crate::store::Store;
+use crate::transport::{Replies, Requests};
+
+/// Maximum number of renewals of one stream that run at the same time.
+const OPEN_RENEWALS_MAX: usize = 64;
+
+pub(crate) async fn grant(
+    store: &Store,
+    request: LeaseGrantRequest,
+) -> Result<LeaseResponse, Problem> {
+    store.caller.write.check_any()?;
+    store.check_alarm()?;
+    // Other clients can't guess a random id, and so can't end a lease that has no keys yet.
+    let id = match request.id {
+        0 => getrandom::u64().map(|it| (it >> 1).cast_signed()).unwrap_or_default(),
+        chosen => chosen,
+    };
+    let keywords = Keywords::default().with("ttl", request.ttl).with("lease", id);
+    let mut result = store.fields("grant", keywords).await?;
+    let header = store.header(result.int("revision"));
+    Ok(LeaseResponse { header, id: result.int("lease"), ttl: result.int("ttl") })
+}
+
+pub(crate) async fn revoke(store: &Store, request: LeaseId) -> Result<HeaderResponse, Problem> {
+    let revision = store.call("revoke", to_change(store, request.id)?).await?;
+    Ok(HeaderResponse { header: store.header(revision.to().unwrap_or(0)) })
+}
+
+pub(crate) async fn keep_alive(
+    store: &Store,
+    mut requests: Requests,
+    replies: &Replies,
+) -> Result<(), Problem> {
+    // A client renews all its leases on one stream. They must not wait for each other.
+    let mut open = VecDeque::new();
+    let mut has_ended = false;
+    while !has_ended || !open.is_empty() {
+        let takes_more = !has_ended && open.len() < OPEN_RENEWALS_MAX;
+        tokio::select! {
+            request = requests.next::<LeaseId>(), if takes_more => match request? {
+                Some(LeaseId { id }) => open.push_back(spawn_local(renew(store.clone(), id))),
+                None => has_ended = true,
+            },
+            Some(renewed) = async { Some(open.front_mut()?.await) } => {
+                open.pop_front();
+                replies.send(&renewed.expect("a renewal does not panic")?).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn renew(store: Store, id: i64) -> Result<LeaseResponse, Problem> {
+    let mut result = store.fields("renew", to_change(&store, id)?).await?;
+    Ok(LeaseResponse { header: store.header(result.int("revision")), id, ttl: result.int("ttl") })
+}
+
+pub(crate) async fn time_to_live(
+    store: &Store,
+    LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Problem> {
+    let read = &store.caller.read;
+    read.check_any()?;
+    let keywords = Keywords::default().with("lease", id).set("keys", keys);
+    let mut lease = store.fields("lease", keywords.set("within", read.within())).await?;
+    let keys = lease.list("keys").iter().filter_map(|key| key.to().map(<[u8]>::to_vec)).collect();
+    Ok(LeaseTimeToLiveResponse {
+        header: store.present_header().await?,
+        id,
+        ttl: lease.take("remaining").to().unwrap_or(-1),
+        granted_ttl: lease.int("ttl"),
+        keys,
+    })
+}
+
+pub(crate) async fn leases(store: &Store, _: Empty) -> Result<LeaseLeasesResponse, Problem> {
+    let leases = all(store).await?.into_keys().map(|id| LeaseId { id }).collect();
+    Ok(LeaseLeasesResponse { header: store.present_header().await?, leases })
+}
+
+/// Returns the time to live of each lease.
+pub(crate) async fn all(store: &Store) -> Result<BTreeMap<i64, i64>, Problem> {
+    store.caller.read.check_all()?;
+    let Fields(pairs) = store.fields("leases", Keywords::default()).await?;
+    Ok(pairs.iter().filter_map(|(id, ttl)| id.to().zip(ttl.to())).collect())
+}
+
+fn to_change(store: &Store, id: i64) -> Result<Keywords, Problem> {
+    store.caller.write.check_any()?;
+    Ok(Keywords::default().with("lease", id).set("within", store.caller.write.within()))
+}

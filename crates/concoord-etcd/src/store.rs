@@ -1,0 +1,57 @@
+//! The `Keyspace`, as one request uses it.
+
+use std::rc::Rc;
+
+use concoord::Value;
+
+use crate::access::Caller;
+use crate::api::ResponseHeader;
+use crate::cluster::Cluster;
+use crate::fields::{Fields, Keywords};
+use crate::problem::Problem;
+use crate::watching::{Feed, Watchers};
+
+#[derive(Clone)]
+pub(crate) struct Store {
+    pub(crate) cluster: Rc<Cluster>,
+    pub(crate) caller: Rc<Caller>,
+    pub(crate) feed: Rc<Feed>,
+}
+
+impl Store {
+    /// Calls a method. The service must have checked the caller's rights.
+    pub(crate) async fn call(&self, method: &str, keywords: Keywords) -> Result<Value, Problem> {
+        let client = self.caller.client.get_or_try_init(|| self.cluster.connect(&self.caller.name));
+        Ok(client.await?.call(method, &keywords.into()).await?)
+    }
+
+    /// Calls a method that returns a dict.
+    pub(crate) async fn fields(&self, method: &str, keywords: Keywords) -> Result<Fields, Problem> {
+        self.call(method, keywords).await.map(Fields::from)
+    }
+
+    /// Changes a setting. The requests that follow at this replica see it.
+    pub(crate) async fn configure(&self, name: &str, value: Option<&str>) -> Result<(), Problem> {
+        self.call("configure", Keywords::default().with("name", name).with("value", value)).await?;
+        self.cluster.refresh().await.map(drop)
+    }
+
+    /// Fails if an operator has raised the alarm that stops additions.
+    pub(crate) fn check_alarm(&self) -> Result<(), Problem> {
+        let has_alarm = self.cluster.facts().is_some_and(|facts| facts.has_alarm());
+        if has_alarm { Err(Problem::NoSpace) } else { Ok(()) }
+    }
+
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        self.cluster.header(revision)
+    }
+
+    /// Returns the header with the revision of this replica.
+    pub(crate) async fn present_header(&self) -> Result<Option<ResponseHeader>, Problem> {
+        Ok(self.header(self.cluster.refresh().await?.revision))
+    }
+
+    pub(crate) fn watchers(&self) -> Watchers {
+        Watchers::new(Rc::clone(&self.feed), self.caller.budget.clone())
+    }
+}

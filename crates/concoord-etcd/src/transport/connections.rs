@@ -1,0 +1,132 @@
+//! Accepts connections, and limits them.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::rt::Executor;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::conn::auto::Builder;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinSet, spawn_local};
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use super::replies::Response;
+use super::tls::{ServerTls, common_name};
+
+/// Maximum number of connections. Further ones wait.
+const CONNECTIONS_MAX: usize = 16_384;
+
+/// Maximum number of connections that have shown no identity. Beyond it the oldest is closed.
+const STRANGERS_MAX: usize = 1024;
+
+/// Maximum number of open requests of a connection. Clients queue further ones.
+const STREAMS_MAX: u32 = 4096;
+
+/// Maximum bytes of the head of a request.
+const HEAD_BYTES_MAX: u32 = 32 << 10;
+
+/// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
+const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause after a failed `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
+
+/// The other end of a connection.
+pub(crate) struct Peer {
+    pub(crate) ip: IpAddr,
+    /// The common name in its certificate, if it has shown one.
+    pub(crate) certificate_name: OnceCell<String>,
+    /// Whether one of its requests had an identity.
+    pub(crate) is_known: Cell<bool>,
+}
+
+/// Serves connections. It never returns.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    tls: Option<ServerTls>,
+    answer: impl AsyncFn(Request<Incoming>, Rc<Peer>) -> Response + 'static,
+) {
+    let (answer, mut open) = (Rc::new(answer), JoinSet::new());
+    let mut strangers = VecDeque::<(Weak<Peer>, AbortHandle)>::new();
+    loop {
+        let accepted = tokio::select! {
+            Some(_) = open.join_next() => continue,
+            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => accepted,
+        };
+        let Ok((stream, address)) = accepted.inspect_err(|it| tracing::warn!("--etcd: {it}"))
+        else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        strangers.retain(|(peer, _)| peer.upgrade().is_some_and(|peer| !peer.is_known.get()));
+        if strangers.len() >= STRANGERS_MAX {
+            strangers.pop_front().inspect(|(_, oldest)| oldest.abort());
+        }
+        let (certificate_name, is_known) = Default::default();
+        let peer = Rc::new(Peer { ip: address.ip(), certificate_name, is_known });
+        let stranger = Rc::downgrade(&peer);
+        let tls = tls.as_ref().map(|tls| tls.0.clone());
+        let served = serve_socket(stream, tls, peer, Rc::clone(&answer));
+        let task = open.spawn_local(async move {
+            if let Err(error) = served.await {
+                tracing::debug!("--etcd: the connection of {address} ended: {error}");
+            }
+        });
+        strangers.push_back((stranger, task));
+    }
+}
+
+async fn serve_socket(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    peer: Rc<Peer>,
+    answer: Rc<impl AsyncFn(Request<Incoming>, Rc<Peer>) -> Response + 'static>,
+) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(DEAD_TIMEOUT / 3).with_interval(DEAD_TIMEOUT / 3);
+    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+    concoord_os::set_unacknowledged_timeout(stream.as_fd(), DEAD_TIMEOUT)?;
+    let stream: Box<dyn Socket> = match tls {
+        None => Box::new(stream),
+        Some(tls) => {
+            let stream = tls.accept(stream).await?;
+            if let Some([own, ..]) = stream.get_ref().1.peer_certificates() {
+                peer.certificate_name.get_or_init(|| common_name(own));
+            }
+            Box::new(stream)
+        }
+    };
+    let service = service_fn(move |request| {
+        let (answer, peer) = (Rc::clone(&answer), Rc::clone(&peer));
+        async move { Ok::<_, Infallible>(answer(request, peer).await) }
+    });
+    let mut builder = Builder::new(OnThisThread);
+    builder.http1().max_buf_size(HEAD_BYTES_MAX as usize);
+    builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
+    builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
+
+#[derive(Clone, Copy)]
+struct OnThisThread;
+
+impl<F: Future + 'static> Executor<F> for OnThisThread {
+    fn execute(&self, future: F) {
+        spawn_local(future);
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads the new changes of all keys once, for all watchers of this replica.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use concoord::Value;
+use concoord_core::builtin::keyspace::KeyspaceError;
+use tokio::sync::{Notify, watch};
+
+use super::watcher_index::{Watcher, WatcherIndex};
+use crate::api::{DELETE, Event, KeyValue};
+use crate::cluster::Cluster;
+use crate::fields::{Fields, Keywords, items};
+use crate::problem::Problem;
+
+/// Maximum bytes of the latest changes that the feed keeps.
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+
+/// Bytes after which a watcher gets no further revision in the same response.
+const PAGE_FULL_BYTES: usize = 512 << 10;
+
+pub(crate) struct Feed {
+    pub(super) cluster: Rc<Cluster>,
+    /// All watchers are marked for the changes up to this revision.
+    pub(super) revision: watch::Sender<i64>,
+    index: RefCell<WatcherIndex>,
+    window: RefCell<Window>,
+    first_watcher: Notify,
+}
+
+/// All changes from a revision up to that of the feed.
+#[derive(Default)]
+struct Window {
+    start: i64,
+    events: VecDeque<Event>,
+    bytes: usize,
+}
+
+/// All changes of some keys up to a revision.
+pub(super) struct Page {
+    pub(super) events: Vec<Event>,
+    pub(super) revision: i64,
+    /// Whether it ends before the revision that was asked for.
+    is_cut: bool,
+}
+
+impl Feed {
+    pub(crate) fn new(cluster: Rc<Cluster>) -> Self {
+        Self {
+            cluster,
+            revision: watch::Sender::new(0),
+            index: RefCell::default(),
+            window: RefCell::default(),
+            first_watcher: Notify::new(),
+        }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        *self.revision.borrow()
+    }
+
+    /// Adds a watcher. `present` is a revision that this replica has had.
+    pub(super) fn add(&self, watcher: &Rc<Watcher>, present: i64) {
+        if self.is_idle() {
+            self.skip_to(present);
+            self.first_watcher.notify_one();
+        }
+        self.index.borrow_mut().insert(watcher);
+        watcher.mark(watcher.start, self.revision());
+    }
+
+    pub(super) fn remove(&self, watcher: &Rc<Watcher>) {
+        self.index.borrow_mut().remove(watcher);
+    }
+
+    /// Follows the replica. It never returns.
+    pub(crate) async fn follow(&self) {
+        let mut replica = self.cluster.replica.clone();
+        loop {
+            tokio::select! {
+                () = replica.applied_more(), if !self.is_idle() => {}
+                () = self.first_watcher.notified() => {}
+            }
+            // After an error, the replica lacks its state. Then it applies more when it has one.
+            while self.advance().await.unwrap_or(false) {}
+        }
+    }
+
+    /// Takes the next changes. Returns whether there may be more.
+    async fn advance(&self) -> Result<bool, Problem> {
+        let known = self.revision();
+        let page = self.read_replica(Keywords::of_keys(&[0], &[0]), known + 1).await;
+        let (events, revision, has_more) = match page {
+            Ok(page) => (Some(page.events), page.revision, page.is_cut),
+            Err(Problem::Keyspace(KeyspaceError::Compacted)) => {
+                (None, self.cluster.refresh().await?.revision, true)
+            }
+            Err(problem) => return Err(problem),
+        };
+        let index = self.index.borrow();
+        match events {
+            // Meanwhile all watchers have left, and a new one has come.
+            _ if known != self.revision() => return Ok(true),
+            // The object was removed, or the replica has discarded its state.
+            _ if revision < known => {
+                for watcher in index.all() {
+                    watcher.inbox.is_broken.set(true);
+                    watcher.inbox.wake.notify_one();
+                }
+                self.skip_to(revision);
+            }
+            // Each watcher finds out for itself that it has missed changes.
+            None => {
+                index.all().for_each(|watcher| watcher.mark(known + 1, revision));
+                self.skip_to(revision);
+            }
+            Some(events) => {
+                for (key, revision) in events.iter().map(Event::place) {
+                    index.of_key(key).for_each(|watcher| watcher.mark(revision, revision));
+                }
+                self.window.borrow_mut().extend(events);
+                self.revision.send_replace(revision);
+            }
+        }
+        Ok(has_more)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.index.borrow().is_empty()
+    }
+
+    fn skip_to(&self, revision: i64) {
+        self.window.replace(Window { start: revision + 1, ..Window::default() });
+        self.revision.send_replace(revision);
+    }
+
+    /// Returns the changes of a watcher in the revision `first`, and perhaps in more up to `last`.
+    pub(super) async fn read(
+        &self,
+        watcher: &Watcher,
+        (first, last): (i64, i64),
+    ) -> Result<Page, Problem> {
+        if first < self.window.borrow().start {
+            return self.read_replica(watcher.keywords.clone().with("until", last), first).await;
+        }
+        let events = &self.window.borrow().events;
+        let later = events.range(events.partition_point(|event| event.place().1 < first)..);
+        let (mut found, mut bytes) = (Vec::<Event>::new(), 0);
+        for event in later.take_while(|event| event.place().1 <= last) {
+            let (key, revision) = event.place();
+            if bytes >= PAGE_FULL_BYTES && found.last().is_some_and(|it| it.place().1 < revision) {
+                return Ok(Page { events: found, revision: revision - 1, is_cut: true });
+            }
+            if watcher.keys.contains(key) {
+                bytes += memory(event);
+                found.push(event.clone());
+            }
+        }
+        Ok(Page { events: found, revision: last, is_cut: false })
+    }
+
+    /// Reads the changes of at least the revision `start`, if the replica has it.
+    async fn read_replica(&self, keywords: Keywords, start: i64) -> Result<Page, Problem> {
+        let (mut events, mut position) = (Vec::<Event>::new(), 0);
+        loop {
+            let keywords = keywords.clone().with("start", start).set("position", position);
+            let mut part = Fields::from(self.cluster.read_locally("changes", keywords).await?);
+            events.extend(part.list("changes").into_iter().map(event));
+            let revision = part.int("revision");
+            position = part.int("position");
+            if position == 0 || revision >= start {
+                events.truncate(events.partition_point(|event| event.place().1 <= revision));
+                return Ok(Page { events, revision, is_cut: position != 0 });
+            }
+        }
+    }
+}
+
+impl Window {
+    fn extend(&mut self, events: Vec<Event>) {
+        self.bytes += events.iter().map(memory).sum::<usize>();
+        self.events.extend(events);
+        while self.bytes > WINDOW_BYTES_MAX
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.bytes -= memory(&oldest);
+            self.start = oldest.place().1 + 1;
+        }
+        if self.events.capacity() > WINDOW_BYTES_MAX / size_of::<Event>() * 2 {
+            self.events.shrink_to_fit();
+        }
+    }
+}
+
+fn event(change: Value) -> Event {
+    let mut entries = items(change).into_iter().map(KeyValue::of);
+    let (kv, prev_kv) = (entries.next().flatten(), entries.next().flatten());
+    let is_deletion = kv.as_ref().is_some_and(|kv| kv.version == 0);
+    Event { kind: if is_deletion { DELETE } else { 0 }, kv, prev_kv }
+}
+
+fn memory(event: &Event) -> usize {
+    size_of::<Event>() + event.kv.iter().chain(&event.prev_kv).map(KeyValue::memory).sum::<usize>()
+}

@@ -1,0 +1,126 @@
+//! The watchers of one stream.
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use concoord_core::builtin::keyspace::{KeyRange, KeyspaceError};
+
+use super::feed::Feed;
+use super::watcher_index::{Inbox, Watcher};
+use crate::api::Event;
+use crate::budget::{Budget, WATCHER_BYTES};
+use crate::fields::Keywords;
+use crate::problem::Problem;
+
+pub(crate) struct Watchers {
+    feed: Rc<Feed>,
+    budget: Budget,
+    inbox: Rc<Inbox>,
+    by_id: HashMap<i64, Rc<Watcher>>,
+}
+
+/// What a watcher gets.
+pub(crate) enum Delivery {
+    /// Its next changes, perhaps none. With them it has all up to this revision.
+    Events(Vec<Event>, i64),
+    /// Its next changes are compacted, up to this revision. It is removed.
+    Compacted(i64),
+}
+
+impl Watchers {
+    pub(crate) fn new(feed: Rc<Feed>, budget: Budget) -> Self {
+        Self { feed, budget, inbox: Rc::default(), by_id: HashMap::new() }
+    }
+
+    /// Adds a watcher with a new id, for the changes from the revision `start` on. `present` is a
+    /// revision that this replica has had.
+    pub(crate) fn add(
+        &mut self,
+        id: i64,
+        (key, end): (&[u8], &[u8]),
+        start: i64,
+        present: i64,
+    ) -> Result<(), Problem> {
+        let watcher = Rc::new(Watcher {
+            _charge: self.budget.reserve(WATCHER_BYTES + 4 * (key.len() + end.len()))?,
+            id,
+            keys: KeyRange::new(key, end),
+            keywords: Keywords::of_keys(key, end),
+            start,
+            due: Cell::new(None),
+            inbox: Rc::clone(&self.inbox),
+        });
+        self.feed.add(&watcher, present);
+        self.by_id.insert(id, watcher);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, id: i64) {
+        self.by_id.remove(&id).inspect(|watcher| self.feed.remove(watcher));
+    }
+
+    /// Returns the revision up to which a watcher has got all its changes, unless it is due.
+    pub(crate) fn progress_of(&self, id: i64) -> Option<i64> {
+        self.by_id.get(&id).filter(|it| it.due.get().is_none()).map(|_| self.feed.revision())
+    }
+
+    /// Returns the same for all watchers together.
+    pub(crate) fn progress(&self) -> Option<i64> {
+        (self.due_count() == 0 && !self.by_id.is_empty()).then(|| self.feed.revision())
+    }
+
+    /// Waits until the feed has passed a revision.
+    pub(crate) async fn passed(&self, revision: i64) {
+        drop(self.feed.revision.subscribe().wait_for(|reached| *reached > revision).await);
+    }
+
+    pub(crate) fn feed_revision(&self) -> i64 {
+        self.feed.revision()
+    }
+
+    pub(crate) fn due_count(&self) -> usize {
+        self.inbox.due.borrow().len()
+    }
+
+    /// Waits until a watcher is due. It may be cancelled.
+    pub(crate) async fn due(&self) -> Result<(), Problem> {
+        while !self.inbox.is_broken.get() {
+            if self.due_count() > 0 {
+                return Ok(());
+            }
+            self.inbox.wake.notified().await;
+        }
+        Err(Problem::Unavailable("the revision of this replica has gone back".into()))
+    }
+
+    /// Returns the id of a due watcher, and what it gets. It must not be cancelled.
+    pub(crate) async fn take(&mut self) -> Result<Option<(i64, Delivery)>, Problem> {
+        let id = self.inbox.due.borrow_mut().pop_front();
+        let Some(watcher) = id.and_then(|id| self.by_id.get(&id)).cloned() else { return Ok(None) };
+        let Some(due) = watcher.due.get() else { return Ok(None) };
+        let page = match self.feed.read(&watcher, due).await {
+            Err(Problem::Keyspace(KeyspaceError::Compacted)) => {
+                self.remove(watcher.id);
+                let compacted = self.feed.cluster.refresh().await?.compacted;
+                return Ok(Some((watcher.id, Delivery::Compacted(compacted))));
+            }
+            page => page?,
+        };
+        if page.revision < due.0 {
+            self.inbox.is_broken.set(true);
+            return Ok(None);
+        }
+        // The feed may have marked it again during the read.
+        let left = watcher.due.take().filter(|(_, last)| *last > page.revision);
+        left.inspect(|(_, last)| watcher.mark(page.revision + 1, *last));
+        let revision = self.progress_of(watcher.id).unwrap_or(page.revision);
+        Ok(Some((watcher.id, Delivery::Events(page.events, revision))))
+    }
+}
+
+impl Drop for Watchers {
+    fn drop(&mut self) {
+        self.by_id.values().for_each(|watcher| self.feed.remove(watcher));
+    }
+}
