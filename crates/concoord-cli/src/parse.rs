@@ -18,11 +18,7 @@ pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Parses a duration above 0. A number without a unit is seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let duration = match unpadded(text).parse() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => units::duration(text),
-    };
-    duration.filter(|duration| !duration.is_zero()).ok_or_else(|| {
+    units::seconds(text).filter(|duration| !duration.is_zero()).ok_or_else(|| {
         "write a duration above 0, such as 500ms, 10s or 1h30m, or a number of seconds".into()
     })
 }

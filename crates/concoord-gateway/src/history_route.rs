@@ -6,10 +6,10 @@ use std::time::Duration;
 use concoord::Error;
 use concoord::history::{OtherReplicas, Position, Query, is_no_history};
 use concoord_json::{record_to_json, time_to_json};
+use concoord_os::parse_duration;
 use concoord_protocol::history_query::PAGE_RECORDS_MAX;
 use hyper::http::request::Parts;
-use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp};
+use jiff::Timestamp;
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -96,10 +96,7 @@ fn query(head: &Parts) -> Result<Query, Problem> {
 
 /// Parses a time with an offset, or how long ago it was.
 fn time_ms(text: &str) -> Result<u64, Problem> {
-    let ago = || {
-        let age = text.parse::<Span>().ok().filter(|it| !it.is_negative())?;
-        Some(Timestamp::now().to_zoned_datetime(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
-    };
+    let ago = || Timestamp::now().checked_sub(parse_duration(text)?).ok();
     // The `+` of an offset arrives as a space, unless the client has escaped it.
     let with_plus =
         || text.rsplit_once(' ').and_then(|(at, offset)| format!("{at}+{offset}").parse().ok());

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord_auth::Token;
-use jiff::SignedDuration;
+use concoord_os::parse_seconds;
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Problem, ProblemKind};
@@ -173,8 +173,8 @@ fn parse_settings(body: &str) -> Option<(Duration, String)> {
 /// Parses a number of seconds, or a text with units.
 fn whole_seconds(value: &Json) -> Option<u64> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let duration = text.parse::<SignedDuration>().or_else(|_| format!("{text}s").parse()).ok()?;
-    duration.as_secs().try_into().ok().filter(|_| duration.subsec_nanos() == 0)
+    let duration = parse_seconds(&text)?;
+    (duration.subsec_nanos() == 0).then_some(duration.as_secs())
 }
 
 fn ended() -> Problem {

@@ -23,8 +23,8 @@
 //! | [`kill_first_without_memory`] | `oom_score_adj` | does nothing |
 //! | [`disable_address_randomization`] | `personality` | does nothing |
 //!
-//! [`Destination`] tells regular files from links, pipes and devices, on all systems. [`decode_text`]
-//! and [`variable`] read files and environment variables as people write them.
+//! [`Destination`] tells regular files from links, pipes and devices, on all systems. [`decode_text`],
+//! [`variable`] and [`parse_duration`] read files, variables and durations as people write them.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -37,6 +37,7 @@ mod destination;
 mod linux;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
+mod user_durations;
 mod user_text;
 
 pub use self::destination::{Destination, folder_of};
@@ -51,6 +52,7 @@ pub use self::system::{
     set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
     watch_exit,
 };
+pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, variable};
 
 /// Maximum connections that a local socket has not accepted yet.

@@ -194,13 +194,13 @@ def test_retry_may_have_another_order_of_keys(api: Api) -> None:
 
 
 def test_durations_and_times_are_read_as_people_write_them(api: Api) -> None:
-    for ttl in 90, 90.0, "90", "90s", "1m30s", "1.5m":
+    for ttl in 90, 90.0, "90", "90s", "1m30s", "1.5m", "1.25 min 15 seconds":
         assert exchange(api, "POST", "sessions", {"ttl": ttl})[1].get("ttl") == 90, ttl
-    for ttl in "2h", "1500ms", "-5s", "soon", None:
+    for ttl in "2h", "1500ms", "-5s", "1m30", "soon", None:
         assert api.ask("POST", "sessions", {"ttl": ttl}) == "400 bad-request"
     api.ask("POST", "call/Counter/increment?name=timed")
     earlier = datetime.now(timezone(timedelta(hours=2))) - timedelta(hours=1)
-    for time in "1h30m", "1.5h", "2d", earlier.isoformat():
+    for time in "1h30m", "1.5h", "2d", "1.5 days", earlier.isoformat():
         assert api.ask("GET", f"history?name=timed&until={time}")["records"] == []
 
 
