@@ -8,13 +8,15 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import socket
 import struct
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from dev import until
+from dev import CONCOORD, until
 from servers import reserved_port
 
 from concoord.testing import Cluster
@@ -36,6 +38,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         self.server.requests.append((self.path, body))
+        self.server.key_ids.update(re.findall("Credential=(.*?)/", str(self.headers)))
         answer = next((text for path, text in ANSWERS.items() if path in self.path), "")
         self.send_response(200)
         self.end_headers()
@@ -55,6 +58,7 @@ def aws(monkeypatch, tmp_path):
             monkeypatch.delenv(name)
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.url = [], f"http://127.0.0.1:{server.server_port}"
+        server.key_ids = set()
         for name, value in {
             "HOME": str(tmp_path),
             "AWS_ENDPOINT_URL": server.url,
@@ -78,6 +82,27 @@ def test_failed_source_of_keys_is_reported_and_no_other_identity_is_used(aws, tm
     with publishing() as cluster:
         until(lambda: aws.requests or "credential_process gives no" in cluster.replicas[0].log)
     assert not aws.requests
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "cause"),
+    [
+        (".aws/credentials", "[default]\nAWS_ACCESS_KEY_ID = ID\nAWS_SECRET_ACCESS_KEY = s\n", ""),
+        ("concoord/CONFIG", "AWS_ACCESS_KEY_ID=ID \nAWS_SECRET_ACCESS_KEY=s \n", ""),
+        (".aws/credentials", "[default]\naws_secret_access_key=s\n", "lacks aws_access_key_id"),
+        *(
+            (".aws/credentials", f"[default]\naws_secret_access_key=s\naws_access_key_id={it}", why)
+            for it, why in [("", "is empty"), ('"ID"', "quotes"), ("ID # old", "a comment")]
+        ),
+    ],
+)
+def test_saved_keys_are_used_or_their_flaw_is_named(aws, monkeypatch, tmp_path, file, text, cause):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    (tmp_path / file).parent.mkdir()
+    (tmp_path / file).write_text(text)
+    command = [*CONCOORD, "route53", "clean", "-n", DOMAIN, "--hosted-zone", "Z1"]
+    assert cause in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    assert aws.key_ids == (set() if cause else {"ID"})
 
 
 def test_requests_go_through_the_proxy(aws, monkeypatch):

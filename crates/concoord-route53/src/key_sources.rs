@@ -53,6 +53,9 @@ impl ProvideCredential for KeySources {
         ] {
             let why = match self.ask(source, context).await {
                 Ok(None) => continue,
+                Ok(Some(keys)) if is_malformed(&keys) => {
+                    "the id or the secret key is empty, or has quotes, blanks or a comment".into()
+                }
                 Ok(keys) => return Ok(keys),
                 Err(error) => excerpt(&with_causes(&error)),
             };
@@ -88,6 +91,13 @@ impl KeySources {
     }
 }
 
+/// Whether the keys have characters that no keys of AWS have.
+fn is_malformed(keys: &Credential) -> bool {
+    let is_foreign = |c: char| !c.is_ascii_graphic() || matches!(c, '"' | '\'');
+    let parts = [&keys.access_key_id, &keys.secret_access_key];
+    parts.iter().any(|part| part.is_empty() || part.contains(is_foreign))
+}
+
 /// Fails if the first variable is set without the second.
 fn check_pair(context: &Context, first: &str, second: &str) -> Result<()> {
     if context.env_var(first).is_some() && context.env_var(second).is_none() {
@@ -120,9 +130,11 @@ async fn keys_of_profile(context: &Context) -> Result<Option<Credential>> {
     if name != "default" && !has_profile(context, name).await {
         return Err(Error::config_invalid(format!("{PROFILE} names {name}, which does not exist")));
     }
-    if profile.get("aws_access_key_id").is_some() && profile.get("aws_secret_access_key").is_none()
-    {
-        return Err(Error::config_invalid(format!("{name} lacks aws_secret_access_key")));
+    let (id, secret) = ("aws_access_key_id", "aws_secret_access_key");
+    for (given, missing) in [(id, secret), (secret, id)] {
+        if profile.get(given).is_some() && profile.get(missing).is_none() {
+            return Err(Error::config_invalid(format!("{name} lacks {missing}")));
+        }
     }
     // Only the default provider offers roles of profiles.
     let provider = DefaultCredentialProvider::builder().no_env().no_web_identity().no_process();

@@ -151,7 +151,15 @@ impl FileRead for SystemAccess {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         let failed = |error| reqsign_core::Error::unexpected(format!("{path}: {error}"));
         let bytes = tokio::fs::read(path).await.map_err(failed)?;
-        Ok(concoord_os::decode_text(&bytes).into_bytes())
+        // AWS's tools also take the names of a profile in the upper case of the variables.
+        let text = concoord_os::decode_text(&bytes);
+        let lines = text.split_inclusive('\n').map(|line| match line.split_once('=') {
+            Some((name, value)) if name.starts_with("AWS_") => {
+                format!("{}={value}", name.to_lowercase())
+            }
+            _ => line.to_owned(),
+        });
+        Ok(lines.collect::<String>().into_bytes())
     }
 }
 
