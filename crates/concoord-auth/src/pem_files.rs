@@ -1,5 +1,6 @@
 //! Reads certificates and their keys, for the ports that other programs' clients use.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::{self, PemObject};
@@ -9,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// A file can't be read, or is not in the PEM format.
-    #[error("{}: {}", .0.display(), .1)]
+    #[error("{}: {}", .0.display(), reason(.1))]
     File(PathBuf, pem::Error),
     /// The key does not belong to the certificate, or is of an unknown kind.
     #[error("the certificate or its key can't be used: {0}")]
@@ -21,7 +22,7 @@ pub enum CertificateError {
 /// # Errors
 /// [`CertificateError::File`].
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    read(path, |text| {
+    read(path, "certificate", |text| {
         let all: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
         if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) }
     })
@@ -32,11 +33,12 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
 /// # Errors
 /// [`CertificateError::File`].
 pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
-    read(path, PrivateKeyDer::from_pem_slice)
+    read(path, "unencrypted private key", PrivateKeyDer::from_pem_slice)
 }
 
 fn read<T>(
     path: &Path,
+    what: &str,
     parse: impl FnOnce(&[u8]) -> Result<T, pem::Error>,
 ) -> Result<T, CertificateError> {
     let parsed = std::fs::read(path).map_err(pem::Error::Io).and_then(|bytes| {
@@ -45,5 +47,14 @@ fn read<T>(
         let lines = text.lines().flat_map(|line| [concoord_os::unpadded(line), "\n"]);
         parse(lines.collect::<String>().as_bytes())
     });
-    parsed.map_err(|error| CertificateError::File(path.into(), error))
+    parsed.map_err(|mut error| {
+        if matches!(error, pem::Error::NoItemsFound) {
+            error = pem::Error::Io(io::Error::other(format!("it has no {what} in the PEM format")));
+        }
+        CertificateError::File(path.into(), error)
+    })
+}
+
+fn reason(error: &pem::Error) -> String {
+    if let pem::Error::Io(error) = error { error.to_string() } else { error.to_string() }
 }

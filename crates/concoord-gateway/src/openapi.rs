@@ -89,7 +89,7 @@ fn operation(class: &str, interface: &Interface, method: &Method, schemas: &Sche
         },
         "responses": {
             "200": {
-                "description": "The method has returned.",
+                "description": "The method has returned. The schema is that of `plain=true`.",
                 "content": { "application/json": { "schema": reply } },
             },
             "default": { "$ref": "#/components/responses/problem" },

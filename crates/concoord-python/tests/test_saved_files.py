@@ -77,6 +77,13 @@ def test_advice_on_a_key_file_works_in_a_container():
     assert "--key or CONCOORD_KEY_FILE" in errors, errors
 
 
+def test_file_without_a_certificate_is_named():
+    Path("binary.der").write_bytes(b"\x30\x82\x01\x0a")
+    files = "--tls-cert", "binary.der", "--tls-key", "binary.der"
+    errors = run("gateway", "-b", "127.0.0.1:1", "--listen", "127.0.0.1:0", *files, code=2)
+    assert "binary.der: it has no certificate in the PEM format" in errors
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_source_is_checked_and_gets_its_proxy(form):
     results = []
