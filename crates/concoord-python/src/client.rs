@@ -352,7 +352,7 @@ impl Drop for SharedClient {
     fn drop(&mut self) {
         if Arc::strong_count(&self.0) == 1 {
             // Closing may take a while, so release the interpreter for other threads.
-            Python::try_attach(|py| py.detach(|| self.0.close()));
+            Python::try_attach(|py| exit::while_closing(py, || self.0.close()));
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Dropping the clients is not enough, because threads, listeners and iterators may still refer to
 //! them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::{self, ThreadId};
 
@@ -16,10 +17,15 @@ static CLIENTS: Mutex<Vec<Weak<Client>>> = Mutex::new(Vec::new());
 /// The thread that runs the exit handlers. Set once the interpreter exits.
 static EXIT_THREAD: OnceLock<ThreadId> = OnceLock::new();
 
+/// Set if a subinterpreter ends while the main one is finalizing.
+static IS_FINALIZING: AtomicBool = AtomicBool::new(false);
+
 /// Closes all clients.
 #[pyfunction]
-pub(crate) fn close_all(py: Python<'_>) {
-    py.detach(|| {
+pub(crate) fn close_all(py: Python<'_>) -> PyResult<()> {
+    let is_finalizing = py.import("sys")?.call_method0("is_finalizing")?.is_truthy()?;
+    IS_FINALIZING.store(is_finalizing, Ordering::Relaxed);
+    while_closing(py, || {
         EXIT_THREAD.get_or_init(|| thread::current().id());
         // If another thread held the mutex at a fork, it stays locked in the child.
         let clients = CLIENTS.try_lock().map(|mut clients| std::mem::take(&mut *clients));
@@ -30,6 +36,16 @@ pub(crate) fn close_all(py: Python<'_>) {
             }
         });
     });
+    Ok(())
+}
+
+/// Releases the interpreter while clients close, unless this thread would never get it again.
+pub(crate) fn while_closing(py: Python<'_>, close: impl FnOnce() + Send) {
+    if IS_FINALIZING.load(Ordering::Relaxed) {
+        close();
+    } else {
+        py.detach(close);
+    }
 }
 
 /// Whether the interpreter exits. The clients are then closed, or being closed.

@@ -14,6 +14,7 @@ from needs import require
 
 import concoord
 from concoord._concoord import IS_PORTABLE
+from concoord.proxy import Lock
 
 IN_SUBINTERPRETER = """
 import sys, _xxsubinterpreters as interpreters
@@ -43,9 +44,11 @@ PERSONALITY = {"x86_64": "135", "aarch64": "92"}.get(platform.machine())
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="its subinterpreters refuse the extension")
 @pytest.mark.parametrize("end", ["destroyed", "left"])
-def test_program_with_a_subinterpreter_ends(end):
-    code = "import concoord.object.counter"
+def test_program_with_a_subinterpreter_ends(cluster, end):
+    cluster.start("concoord.object.counter.Counter", 1, "--session-timeout", "600")
+    code = f"from concoord.proxy import Lock; (lock := Lock({cluster.bootstrap!r})).acquire()"
     subprocess.run([sys.executable, "-c", IN_SUBINTERPRETER, code, end], check=True, timeout=20)
+    assert not Lock(cluster.bootstrap).locked()
 
 
 @pytest.mark.skipif(not PERSONALITY, reason="the number of the system call is not known")

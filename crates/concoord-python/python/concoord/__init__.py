@@ -113,13 +113,6 @@ def _before_fork() -> None:
         _close_in_children_of(sys.modules["multiprocessing.util"])
 
 
-def _close_at_exit() -> None:
-    # A subinterpreter may end while the main one is finalizing. It must keep the GIL then, because
-    # it would never get it again.
-    if not sys.is_finalizing():
-        close_all()
-
-
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.
-atexit.register(_close_at_exit)
+atexit.register(close_all)
 os.register_at_fork(before=_before_fork)
