@@ -16,6 +16,7 @@ mod cli;
 mod client;
 mod delegation;
 mod durable;
+mod etcd;
 mod failover;
 mod failpoints;
 mod flood;

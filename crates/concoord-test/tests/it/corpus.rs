@@ -35,7 +35,7 @@ fn each_target_has_a_program_and_a_corpus() {
     };
     let mut targets = fuzz::TARGETS.map(|(name, _)| OsString::from(name)).to_vec();
     // These need the gateway, the server or JSON, so only the fuzzer runs them.
-    targets.extend(["gateway".into(), "http".into(), "pickle".into()]);
+    targets.extend(["etcd", "gateway", "http", "pickle"].map(OsString::from));
     targets.sort();
     assert_eq!(names("fuzz_targets"), targets);
     assert_eq!(names("corpus"), targets);
