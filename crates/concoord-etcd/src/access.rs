@@ -22,12 +22,14 @@ use std::time::Duration;
 use concoord::Error;
 use concoord_auth::{Identity, Right, Token};
 use concoord_core::builtin::keyspace::CLASS;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::caller::{Caller, Prefixes};
 use crate::OBJECT;
 use crate::cluster::Cluster;
 use crate::problem::Problem;
+use crate::transport::Peer;
 
 /// Maximum number of credentials in use.
 const CALLERS_MAX: usize = 4096;
@@ -71,6 +73,8 @@ pub(crate) struct Access {
     pub(crate) config: AccessConfig,
     cluster: Rc<Cluster>,
     known: RefCell<HashMap<Credential, Known>>,
+    /// Lets few strangers at a time ask the replica.
+    new_credentials: Semaphore,
 }
 
 struct Known {
@@ -81,19 +85,24 @@ struct Known {
 
 impl Access {
     pub(crate) fn new(config: AccessConfig, cluster: Rc<Cluster>) -> Self {
-        Self { config, cluster, known: RefCell::default() }
+        Self { config, cluster, known: RefCell::default(), new_credentials: Semaphore::new(4) }
     }
 
     pub(crate) async fn caller(
         &self,
         credential: Credential,
-        from: IpAddr,
+        peer: &Peer,
     ) -> Result<Rc<Caller>, Problem> {
         if let Some(known) = self.known.borrow_mut().get_mut(&credential) {
             known.used_at = Instant::now();
             return Ok(Rc::clone(&known.caller));
         }
-        let mut caller = self.identify(&credential, from).await?;
+        let (from, _charge) = (peer.ip, peer.charge_stranger()?);
+        self.cluster.await_facts().await?;
+        let mut caller = {
+            let _turn = self.new_credentials.acquire().await;
+            self.identify(&credential, from).await?
+        };
         let mut known = self.known.borrow_mut();
         // A token has many texts. They must not multiply its budget, or crowd out other clients.
         let namesakes = || known.values().filter(|it| it.caller.name == caller.name);
@@ -131,12 +140,11 @@ impl Access {
     }
 
     async fn identify(&self, credential: &Credential, from: IpAddr) -> Result<Caller, Problem> {
-        let facts = self.cluster.await_facts().await?;
+        let facts = self.cluster.facts().ok_or(Problem::NoLeader)?;
         let is_open = self.config.allows_anonymous;
-        let with_all_keys = |name: &str| Caller::new(name, |_| Prefixes::All);
         match credential {
             Credential::None if is_open && !root_password::is_required(&facts) => {
-                Ok(with_all_keys("anonymous"))
+                Ok(Caller::owner("anonymous"))
             }
             Credential::None => Err(Problem::NoIdentity),
             Credential::Certificate(name) => Ok(Caller::new(name, |right| {
@@ -144,7 +152,7 @@ impl Access {
                 Prefixes::of(own.filter(|it| it.right >= right).map(|it| it.prefix.as_str()))
             })),
             Credential::Token(proof) if is_open && root_password::is_proof(&facts, proof) => {
-                Ok(with_all_keys(root_password::ROOT))
+                Ok(Caller::owner(root_password::ROOT))
             }
             Credential::Token(text) => {
                 let token: Token = text.parse().or(Err(Problem::InvalidToken))?;
@@ -156,7 +164,7 @@ impl Access {
                         }
                         Prefixes::of(rights.key_prefixes(right))
                     })),
-                    Ok(operator) => Ok(with_all_keys(&operator.to_string())),
+                    Ok(operator) => Ok(Caller::owner(&operator.to_string())),
                     Err(Error::Denied(_)) => Err(Problem::InvalidToken),
                     Err(error) => Err(error.into()),
                 }

@@ -12,6 +12,9 @@ const BYTES_MAX: usize = 1 << 30;
 /// What an open request or stream counts besides its messages. It allows 16,384 of them.
 pub(crate) const REQUEST_BYTES: usize = 64 << 10;
 
+/// What a connection counts. It allows half of all connections.
+pub(crate) const CONNECTION_BYTES: usize = 128 << 10;
+
 /// What a watcher counts besides its keys. It allows 250,000 of them.
 pub(crate) const WATCHER_BYTES: usize = 4 << 10;
 
@@ -55,7 +58,9 @@ impl Budget {
 
 impl Charge {
     pub(crate) fn add(&self, bytes: usize) -> Result<(), Problem> {
-        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.budget.limit);
+        let add = |used: usize| {
+            used.checked_add(bytes).filter(|sum| bytes == 0 || *sum <= self.budget.limit)
+        };
         self.budget.used.fetch_update(Relaxed, Relaxed, add).or(Err(Problem::TooManyRequests))?;
         self.bytes.fetch_add(bytes, Relaxed);
         Ok(())

@@ -1,14 +1,16 @@
 //! What the front end knows about its replica and its cluster. It asks ten times a second.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::tokio::Client;
-use concoord::{Bootstrap, ObjectName, Options, Status, Value};
+use concoord::{Arguments, Bootstrap, ObjectName, Options, Status, Value};
 use concoord_core::builtin::keyspace::CLASS;
 use concoord_protocol::call::Origin;
 use concoord_protocol::quota::{QuotaStatus, Refusing};
+use concoord_protocol::view::ReplicaId;
 use concoord_server::LocalReplica;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,8 +35,10 @@ pub(crate) const ALARM_SETTING: &str = "alarm ";
 pub(crate) struct Cluster {
     pub(crate) replica: LocalReplica,
     bootstrap: Bootstrap,
-    /// `None` until the replica has served calls, so that no setting of the past is taken as present.
+    /// `None` until the replica has caught up, so that no setting of the past is taken as present.
     facts: watch::Sender<Option<Rc<Facts>>>,
+    /// The replica that has caught up.
+    caught_up: Cell<Option<ReplicaId>>,
     is_leaderless: watch::Sender<bool>,
 }
 
@@ -64,13 +68,18 @@ impl Facts {
 impl Cluster {
     pub(crate) fn new(replica: LocalReplica, bootstrap: Bootstrap) -> Self {
         let (facts, is_leaderless) = (watch::Sender::new(None), watch::Sender::new(false));
-        Self { replica, bootstrap, facts, is_leaderless }
+        Self { replica, bootstrap, facts, caught_up: Cell::new(None), is_leaderless }
     }
 
     /// Keeps the facts up to date. It never returns.
     pub(crate) async fn follow(&self) {
         let mut ready_at = Instant::now();
         loop {
+            if self.facts().is_none()
+                && let Err(problem) = self.catch_up().await
+            {
+                tracing::debug!("--etcd: {problem}");
+            }
             if self.refresh().await.is_ok_and(|facts| facts.status.ready) {
                 ready_at = Instant::now();
             }
@@ -80,11 +89,25 @@ impl Cluster {
         }
     }
 
-    /// Reads the facts from the replica.
+    /// Waits until the replica has all changes so far, if it serves calls.
+    async fn catch_up(&self) -> Result<(), Problem> {
+        let (status, _) = self.replica.status().await?;
+        if status.ready {
+            self.connect("front end").await?.call("info", &Arguments::default()).await?;
+            self.caught_up.set(Some(status.replica.id));
+        }
+        Ok(())
+    }
+
+    /// Reads the facts from the replica, once it has caught up.
     pub(crate) async fn refresh(&self) -> Result<Rc<Facts>, Problem> {
         let (status, quotas) = self.replica.status().await?;
-        if !status.ready && self.facts().is_none() {
-            return Err(Problem::Unavailable(status.reason));
+        // A replica that discards its state gets a new id.
+        if self.caught_up.get() != Some(status.replica.id) {
+            self.facts.send_replace(None);
+            let reason =
+                if status.ready { "the replica is catching up".into() } else { status.reason };
+            return Err(Problem::Unavailable(reason));
         }
         let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
         let (revision, compacted) = (info.int("revision"), info.int("compacted"));

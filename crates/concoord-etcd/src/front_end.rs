@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_server::LocalReplica;
-use tokio::task::spawn_local;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::access::{Access, AccessConfig};
@@ -54,13 +54,18 @@ pub fn start(config: EtcdConfig, replica: LocalReplica, bootstrap: Bootstrap) ->
         let cluster = Rc::new(Cluster::new(replica, bootstrap));
         let router = Rc::new(Router::new(Rc::clone(&cluster), Access::new(access, cluster)));
         runtime.block_on(async {
-            let own = Rc::clone(&router);
+            let (own, feed, mut tasks) =
+                (Rc::clone(&router), Rc::clone(&router.feed), JoinSet::new());
             let answer = async move |request, peer: Rc<_>| own.answer(request, &peer).await;
-            spawn_local(transport::serve(listener, tls, answer));
-            let feed = Rc::clone(&router.feed);
-            spawn_local(async move { feed.follow().await });
-            let cluster = &router.cluster;
-            tokio::join!(cluster.follow(), router.access.follow(), advertise(cluster, &url));
+            tasks.spawn_local(transport::serve(listener, tls, answer));
+            tasks.spawn_local(async move { feed.follow().await });
+            tasks.spawn_local(async move {
+                let cluster = &router.cluster;
+                tokio::join!(cluster.follow(), router.access.follow(), advertise(cluster, &url));
+            });
+            // They end only by a panic. Clients must not wait at a port that looks alive.
+            tasks.join_next().await;
+            std::process::abort();
         });
     };
     std::thread::Builder::new().name("concoord-etcd".into()).spawn(run)?;

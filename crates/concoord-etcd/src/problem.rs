@@ -38,7 +38,7 @@ pub(crate) enum Problem {
     #[error("{0}")]
     Unavailable(String),
     #[error("the request has run, but its answer is incomplete: {0}")]
-    Incomplete(Box<Problem>),
+    Incomplete(Box<Self>),
     #[error("{0}")]
     Internal(String),
 }

@@ -60,20 +60,19 @@ const JSON_PATHS: &[(&str, &str)] = &[
     ("auth/role/delete", "Auth/RoleDelete"),
 ];
 
-/// How many bytes the requests of Authenticate may take together. They have no identity yet.
-const STRANGERS_BYTES_MAX: usize = 64 << 20;
+/// Maximum bytes of a request of Authenticate, which has no identity yet.
+const LOGIN_BYTES_MAX: usize = 8 << 10;
 
 pub(crate) struct Router {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) access: Access,
     pub(crate) feed: Rc<Feed>,
-    strangers: Budget,
 }
 
 impl Router {
     pub(crate) fn new(cluster: Rc<Cluster>, access: Access) -> Self {
         let feed = Rc::new(Feed::new(Rc::clone(&cluster)));
-        Self { cluster, access, feed, strangers: Budget::of(STRANGERS_BYTES_MAX) }
+        Self { cluster, access, feed }
     }
 
     pub(crate) async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> Response {
@@ -90,7 +89,7 @@ impl Router {
                 (Encoding::Json, known.map_or(path, |(_, method)| method))
             }
             Some(_) => return plain_error(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
-            None => return self.answer_probe(path).await,
+            None => return self.answer_probe(path),
         };
         // Any page could make its visitor's browser send a request to a port of that host.
         if head.headers.contains_key(ORIGIN) {
@@ -101,18 +100,18 @@ impl Router {
     }
 
     /// Answers what needs no identity: the version and the health.
-    async fn answer_probe(&self, path: &str) -> Response {
+    fn answer_probe(&self, path: &str) -> Response {
         if path == "/version" {
             let versions = json!({ "etcdserver": maintenance::VERSION, "etcdcluster": "3.5.0" });
             return json_response(StatusCode::OK, versions.to_string());
         }
-        let reason = match (path, self.cluster.refresh().await) {
+        let reason = match (path, self.cluster.facts()) {
             ("/livez", _) => String::new(),
-            ("/health" | "/readyz", Err(problem)) => problem.to_string(),
-            ("/health", Ok(facts)) if facts.has_alarm() || facts.is_above_quota() => {
+            ("/health" | "/readyz", None) => "the replica is starting".into(),
+            ("/health", Some(facts)) if facts.has_alarm() || facts.is_above_quota() => {
                 "ALARM NOSPACE".into()
             }
-            ("/health" | "/readyz", Ok(facts)) => facts.status.reason.clone(),
+            ("/health" | "/readyz", Some(facts)) => facts.status.reason.clone(),
             _ => return plain_error(StatusCode::NOT_FOUND, "etcd's API is under /v3/"),
         };
         let status =
@@ -129,20 +128,20 @@ impl Router {
         peer: &Peer,
     ) -> Result<Response, Problem> {
         if method == "Auth/Authenticate" {
-            let _charge = self.strangers.reserve(REQUEST_BYTES / 16)?;
-            let request = Requests::new(encoding, body, &self.strangers).single().await?;
-            let response = auth::authenticate((&self.access, &self.cluster), request, peer.ip);
-            return Ok(encoding.answer(&response.await?, &self.strangers));
+            let (_charge, budget) = (peer.charge_stranger()?, Budget::of(LOGIN_BYTES_MAX));
+            let request = Requests::new(encoding, body, &budget).single().await?;
+            let response = auth::authenticate((&self.access, &self.cluster), request, peer);
+            return Ok(encoding.answer(&response.await?, &budget));
         }
-        let caller = match self.access.caller(credential(head, peer), peer.ip).await {
+        let caller = match self.access.caller(credential(head, peer), peer).await {
             // As in etcd, clients may look for the members before they authenticate.
             Err(Problem::NoIdentity | Problem::InvalidToken) if method == "Cluster/MemberList" => {
                 let members = maintenance::member_list(&self.cluster).await?;
-                return Ok(encoding.answer(&members, &self.strangers));
+                return Ok(encoding.answer(&members, &Budget::default()));
             }
             caller => caller?,
         };
-        peer.is_known.set(true);
+        peer.admit(&caller.budget)?;
         let exchange = Exchange {
             charge: caller.budget.reserve(REQUEST_BYTES)?,
             encoding,
@@ -158,8 +157,8 @@ impl Router {
             ("KV", "DeleteRange") => exchange.unary(kv::delete_range).await,
             ("KV", "Txn") => exchange.unary(kv::txn).await,
             ("KV", "Compact") => exchange.unary(kv::compact).await,
-            ("Watch", "Watch") => Ok(exchange.stream(watch::watch)),
-            ("Lease", "LeaseKeepAlive") => Ok(exchange.stream(lease::keep_alive)),
+            ("Watch", "Watch") => Ok(exchange.stream(watch::watch).await),
+            ("Lease", "LeaseKeepAlive") => Ok(exchange.stream(lease::keep_alive).await),
             // The future of a common request stays small.
             (service, method) => Box::pin(self.answer_other(service, method, exchange)).await,
         }
@@ -182,7 +181,7 @@ impl Router {
             ("Election", "Proclaim") => exchange.unary(election::proclaim).await,
             ("Election", "Leader") => exchange.unary(election::leader).await,
             ("Election", "Resign") => exchange.unary(election::resign).await,
-            ("Election", "Observe") => Ok(exchange.stream(election::observe)),
+            ("Election", "Observe") => Ok(exchange.stream(election::observe).await),
             ("Cluster", "MemberList") => {
                 exchange
                     .unary(async |_, _: Empty| maintenance::member_list(&self.cluster).await)
@@ -192,7 +191,7 @@ impl Router {
             ("Maintenance", "Alarm") => exchange.unary(maintenance::alarm).await,
             ("Maintenance", "Defragment") => exchange.unary(maintenance::defragment).await,
             ("Maintenance", "Hash") => exchange.unary(maintenance::hash).await,
-            ("Maintenance", "Snapshot") => Ok(exchange.stream(maintenance::snapshot)),
+            ("Maintenance", "Snapshot") => Ok(exchange.stream(maintenance::snapshot).await),
             ("Auth" | "auth", _) => self.answer_auth(method, exchange).await,
             _ => Err(Problem::Unimplemented(match (service, method) {
                 ("Cluster" | "cluster", _) => {
@@ -234,7 +233,7 @@ impl Router {
                 let what =
                     if method == "RoleAdd" { RootChange::AddRole } else { RootChange::DeleteRole };
                 let role = async |store: &Store, RoleRequest { name, role }| {
-                    change(store, &[&name.max(role)], what).await
+                    change(store, &[if name.is_empty() { &role } else { &name }], what).await
                 };
                 exchange.unary(role).await
             }
@@ -266,6 +265,7 @@ impl Exchange {
         service: impl AsyncFnOnce(&Store, T) -> Result<R, Problem>,
     ) -> Result<Response, Problem> {
         let request = self.requests.single().await?;
+        self.store.caller.check_valid()?;
         if self.needs_leader && self.store.cluster.is_leaderless() {
             return Err(Problem::NoLeader);
         }
@@ -284,7 +284,7 @@ impl Exchange {
     }
 
     /// Answers with a stream, which a task of its own fills.
-    fn stream(
+    async fn stream(
         self,
         service: impl AsyncFnOnce(&Store, Requests, &Replies) -> Result<(), Problem> + 'static,
     ) -> Response {
@@ -300,7 +300,7 @@ impl Exchange {
                 replies.fail(problem).await;
             }
         });
-        response
+        response.await
     }
 }
 

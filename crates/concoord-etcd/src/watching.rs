@@ -13,7 +13,7 @@
 //!
 //! - A watcher that is not due has got all its changes up to the revision of the feed. So a stream
 //!   without due watchers may report that revision as its progress.
-//! - Nothing is queued for a watcher. A slow one costs no memory, and fails only by a compaction.
+//! - No changes are queued for a watcher. A slow stream holds only a few responses.
 
 mod feed;
 mod watcher_index;

@@ -13,7 +13,7 @@ use concoord_etcd::api::{
     WatchResponse,
 };
 use concoord_etcd::{Connection, Responses};
-use concoord_test::wait::SOON;
+use concoord_test::SOON;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;

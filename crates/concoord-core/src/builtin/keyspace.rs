@@ -48,8 +48,8 @@ pub const CLASS: &str = "concoord.object.keyspace.Keyspace";
 /// The bytes of old versions above which a new object compacts its oldest revisions.
 const HISTORY_BYTES_DEFAULT: u64 = 128 << 20;
 
-/// How long a revision exists at least. Watchers and the readers of long results get this time,
-/// also if a client compacts at once.
+/// The least time between a revision and its deletion by a compaction. Watchers and the readers of
+/// long results need it if a client compacts at once.
 const COLLECT_DELAY_MS: u64 = 5000;
 
 /// After so many changes, the deletion of old versions pauses for other calls.
@@ -104,7 +104,7 @@ impl Object for Keyspace {
             "put" | "delete" | "txn" | "deleting_txn" => self.write(Request::of(call)?, context)?,
             "grant" => self.grant(call, context)?,
             "renew" => self.renew(call, context)?,
-            "lease" => self.leases.describe(call, context)?,
+            "lease" => self.leases.describe(call.get("lease")?, context),
             "revoke" => {
                 let id = call.get("lease")?;
                 self.leases.check(id, key_requests::within(call)?.as_deref())?;
@@ -122,7 +122,7 @@ impl Object for Keyspace {
             INIT => {
                 let all = Delete { keys: KeyRange::all(), wants_previous: false };
                 self.write(Request::Delete(all), context)?;
-                for id in self.leases.ttls().into_keys() {
+                for id in self.leases.ids().collect::<Vec<_>>() {
                     self.revoke(id, context);
                 }
                 Value::None
@@ -139,7 +139,10 @@ impl Object for Keyspace {
             "get" => {
                 let (Key(key), revision) = (call.get("key")?, call.get::<Option<_>>("revision")?);
                 let at = versions.at_revision(revision.unwrap_or(0))?;
-                versions.find(&key, at.unwrap_or(versions.now())).map(|it| it.value()).into()
+                versions
+                    .find(&key, at.unwrap_or_else(|| versions.now()))
+                    .map(|it| it.value())
+                    .into()
             }
             "range" | "reading_txn" => {
                 let mut room = Room::default();
@@ -150,7 +153,8 @@ impl Object for Keyspace {
                 fields.with_revision(versions.revision())
             }
             "changes" => key_reads::changes(versions, call)?,
-            "leases" => self.leases.ttls().into(),
+            "leases" => self.leases.page(call.get("after")?),
+            "lease_keys" => self.leases.keys(call)?,
             "info" => Fields::default()
                 .with("compacted", versions.compacted())
                 .with("keys", versions.len())

@@ -13,6 +13,9 @@ pub(crate) struct Caller {
     pub(crate) name: String,
     pub(crate) read: Prefixes,
     pub(crate) write: Prefixes,
+    /// Whether it may change the password of `root`. The holder of a token or certificate may not:
+    /// the password would outlast its rights.
+    pub(crate) is_owner: bool,
     pub(crate) budget: Budget,
     pub(crate) client: OnceCell<Client>,
     is_valid: watch::Sender<bool>,
@@ -31,10 +34,19 @@ impl Caller {
             name: name.into(),
             read: prefixes(Right::Read),
             write: prefixes(Right::Call),
+            is_owner: false,
             budget: Budget::default(),
             client: OnceCell::new(),
             is_valid: watch::Sender::new(true),
         }
+    }
+
+    pub(super) fn owner(name: &str) -> Self {
+        Self { is_owner: true, ..Self::new(name, |_| Prefixes::All) }
+    }
+
+    pub(crate) fn check_valid(&self) -> Result<(), Problem> {
+        if *self.is_valid.borrow() { Ok(()) } else { Err(Problem::InvalidToken) }
     }
 
     pub(super) fn invalidate(&self) {

@@ -1,7 +1,5 @@
 //! The service Auth. Rights are in tokens, so it manages only the user and the role `root`.
 
-use std::net::IpAddr;
-
 use crate::access::root_password::{
     self, GRANTED_SETTING, REQUIRED_SETTING, ROLE_SETTING, ROOT, USER_SETTING,
 };
@@ -10,6 +8,7 @@ use crate::api::{AuthStatusResponse, AuthenticateResponse, Empty, HeaderResponse
 use crate::cluster::Cluster;
 use crate::problem::Problem;
 use crate::store::Store;
+use crate::transport::Peer;
 
 /// The answer to all other requests about users and roles.
 pub(crate) const USE_TOKENS: Problem = Problem::Unimplemented(
@@ -32,7 +31,7 @@ pub(crate) enum RootChange {
 pub(crate) async fn authenticate(
     (access, cluster): (&Access, &Cluster),
     UserRequest { name, password }: UserRequest,
-    from: IpAddr,
+    peer: &Peer,
 ) -> Result<AuthenticateResponse, Problem> {
     let facts = cluster.await_facts().await?;
     let token = match password.parse::<concoord_auth::Token>() {
@@ -44,7 +43,7 @@ pub(crate) async fn authenticate(
         Err(_) if name != ROOT => return Err(Problem::WrongPassword),
         Err(_) => root_password::proof(&facts, password).await.ok_or(Problem::WrongPassword)?,
     };
-    match access.caller(Credential::Token(token.clone()), from).await {
+    match access.caller(Credential::Token(token.clone()), peer).await {
         Ok(_) => Ok(AuthenticateResponse { header: cluster.header(facts.revision), token }),
         Err(Problem::InvalidToken) => Err(Problem::WrongPassword),
         Err(problem) => Err(problem),
@@ -70,7 +69,9 @@ pub(crate) async fn change_root(
     if !access.config.allows_anonymous || names.iter().any(|name| *name != ROOT) {
         return Err(USE_TOKENS);
     }
-    store.caller.write.check_all()?;
+    if !store.caller.is_owner {
+        return Err(Problem::DENIED);
+    }
     // With this call, the replica has all changes that were made at others.
     store.call("info", Default::default()).await?;
     let facts = store.cluster.refresh().await?;

@@ -5,13 +5,14 @@
 //! `etcdctl lock`, use the same keys.
 
 use concoord_core::builtin::keyspace::prefix_end;
+use tokio::task::spawn_local;
 
 use super::{kv, lease};
 use crate::api::{
     CampaignRequest, CampaignResponse, Compare, DELETE, DeleteRangeRequest, Event, HeaderResponse,
     KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockResponse,
     ProclaimRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
-    UnlockRequest,
+    UnlockRequest, WatchCreateRequest,
 };
 use crate::problem::Problem;
 use crate::store::Store;
@@ -21,9 +22,10 @@ use crate::watching::Delivery;
 /// The time to live of the lease of a request that names none.
 const DEFAULT_TTL_SECONDS: i64 = 60;
 
-/// The `sort_target` and the `target` of a comparison that mean the revision of the creation.
+/// The `sort_target` and the `target`s of a comparison that mean the revisions of a key.
 const SORT_BY_CREATION: i32 = 2;
 const COMPARE_CREATION: i32 = 1;
+const COMPARE_CHANGE: i32 = 2;
 
 pub(crate) async fn lock(store: &Store, request: CampaignRequest) -> Result<LockResponse, Problem> {
     let (leader, revision) = lead(store, request, "mutex: session is expired").await?;
@@ -54,7 +56,7 @@ pub(crate) async fn proclaim(
     let put =
         PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..Default::default() };
     let put = RequestOp { request_put: Some(put), ..Default::default() };
-    let TxnResponse { header, succeeded, .. } = if_unchanged(store, leader, put).await?;
+    let TxnResponse { header, succeeded, .. } = run_if(store, is_candidate(leader), put).await?;
     succeeded.then_some(HeaderResponse { header }).ok_or(Problem::Recipe("election: not leader"))
 }
 
@@ -62,10 +64,9 @@ pub(crate) async fn resign(
     store: &Store,
     request: ProclaimRequest,
 ) -> Result<HeaderResponse, Problem> {
-    let leader = required(request.leader)?;
-    let delete = DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
-    let delete = RequestOp { request_delete_range: Some(delete), ..Default::default() };
-    Ok(HeaderResponse { header: if_unchanged(store, leader, delete).await?.header })
+    Ok(HeaderResponse {
+        header: delete_if(store, is_candidate(required(request.leader)?)).await?.header,
+    })
 }
 
 pub(crate) async fn leader(
@@ -85,20 +86,19 @@ pub(crate) async fn observe(
 ) -> Result<(), Problem> {
     let all = candidates(&requests.single::<LeaderRequest>().await?.name);
     let send = async |revision, kv| {
-        replies.send(&LeaderResponse { header: store.header(revision), kv: Some(kv) }).await;
+        replies.send(&LeaderResponse { header: store.header(revision), kv: Some(kv) }).await
     };
     loop {
         let (first, revision) = first_of(store, all.clone()).await?;
         let Some(leader) = first else {
-            follow(store, (&all.key, &all.range_end), revision, async |_| false).await?;
+            follow(store, (&all.key, &all.range_end), revision, async |_| Ok(false)).await?;
             continue;
         };
         let key = leader.key.clone();
-        send(revision, leader).await;
+        send(revision, leader).await?;
         let proclaimed = async |event: Event| {
-            let Some(kv) = event.kv.filter(|_| event.kind != DELETE) else { return false };
-            send(kv.mod_revision, kv).await;
-            true
+            let Some(kv) = event.kv.filter(|_| event.kind != DELETE) else { return Ok(false) };
+            send(kv.mod_revision, kv).await.map(|()| true)
         };
         follow(store, (&key, &[]), revision, proclaimed).await?;
     }
@@ -117,52 +117,64 @@ async fn lead(
             lease::grant(store, LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
     }
     let key = [&all.key, format!("{lease:x}").as_bytes()].concat();
-    let leader = LeaderKey { name, key, rev: 0, lease };
-    let mut candidacy = Candidacy { store, key: Some(leader.key.clone()) };
-    let rev = enter(store, &leader, value).await?;
+    // In a task of its own, so that the key is deleted also if the client leaves meanwhile.
+    let entering = spawn_local(Candidacy::enter(
+        store.clone(),
+        PutRequest { key, value, lease, ..Default::default() },
+    ));
+    let mut candidacy = entering.await.expect("a request does not panic")?;
+    let (key, rev) = (candidacy.own.key.clone(), candidacy.own.create_revision);
     loop {
         // The newest key up to our own is ours, unless that has expired.
         let newest = RangeRequest { max_create_revision: rev, limit: 2, ..all.clone() };
         let found = kv::range(store, RangeRequest { sort_order: kv::DESCEND, ..newest }).await?;
         let revision = found.header.map_or(0, |header| header.revision);
-        if !found.kvs.iter().any(|kv| kv.key == leader.key) {
+        if !found.kvs.iter().any(|kv| kv.key == key) {
             return Err(Problem::Recipe(expired));
         }
-        let Some(before) = found.kvs.iter().find(|kv| kv.key != leader.key) else {
-            candidacy.key = None;
-            return Ok((LeaderKey { rev, ..leader }, revision));
+        let before = found.kvs.iter().find(|kv| kv.key != key);
+        candidacy.is_waiting = before.is_some();
+        let Some(before) = before else {
+            return Ok((LeaderKey { name, key, rev, lease }, revision));
         };
-        follow(store, (&before.key, &[]), revision, async |event| event.kind != DELETE).await?;
+        follow(store, (&before.key, &[]), revision, async |event| Ok(event.kind != DELETE)).await?;
     }
 }
 
-/// Creates the key of a candidate, or gives it a value. Returns the revision of its creation.
-async fn enter(store: &Store, leader: &LeaderKey, value: Vec<u8>) -> Result<i64, Problem> {
-    let (key, lease) = (leader.key.clone(), leader.lease);
-    let own = RangeRequest { key: key.clone(), ..Default::default() };
-    let same_value =
-        Compare { target: 3, key: key.clone(), value: value.clone(), ..Default::default() };
-    let put = PutRequest { key, value, lease, ..Default::default() };
-    let put = RequestOp { request_put: Some(put), ..Default::default() };
-    let get = RequestOp { request_range: Some(own), ..Default::default() };
-    let (success, failure) = (vec![get.clone()], vec![put, get]);
-    let mut result =
-        kv::txn(store, TxnRequest { compare: vec![same_value], success, failure }).await?;
-    let own = result.responses.pop().and_then(|response| response.response_range?.kvs.pop());
-    Ok(own.map_or(0, |kv| kv.create_revision))
+/// Deletes the key of a request that ends before it leads.
+///
+/// The client may have repeated the request at another replica, and lead there. So each request
+/// writes the key, and deletes it only if no other has written it since.
+struct Candidacy {
+    store: Store,
+    own: KeyValue,
+    /// False if the client may know that it leads.
+    is_waiting: bool,
 }
 
-/// Deletes the key of a candidate whose request ends before it leads.
-struct Candidacy<'a> {
-    store: &'a Store,
-    key: Option<Vec<u8>>,
+impl Candidacy {
+    async fn enter(store: Store, put: PutRequest) -> Result<Self, Problem> {
+        let own = RangeRequest { key: put.key.clone(), ..Default::default() };
+        let success = vec![
+            RequestOp { request_put: Some(put), ..Default::default() },
+            RequestOp { request_range: Some(own), ..Default::default() },
+        ];
+        let mut result = kv::txn(&store, TxnRequest { success, ..Default::default() }).await?;
+        let own =
+            result.responses.pop().and_then(|it| it.response_range?.kvs.pop()).unwrap_or_default();
+        Ok(Self { store, is_waiting: own.version == 1, own })
+    }
 }
 
-impl Drop for Candidacy<'_> {
+impl Drop for Candidacy {
     fn drop(&mut self) {
-        let (store, Some(key)) = (self.store.clone(), self.key.take()) else { return };
-        // If this fails, the key ends with its lease.
-        tokio::task::spawn_local(async move { unlock(&store, UnlockRequest { key }).await });
+        if self.is_waiting {
+            let (store, KeyValue { key, mod_revision, .. }) =
+                (self.store.clone(), self.own.clone());
+            let same = Compare { target: COMPARE_CHANGE, key, mod_revision, ..Default::default() };
+            // If this fails, the key ends with its lease.
+            spawn_local(async move { delete_if(&store, same).await });
+        }
     }
 }
 
@@ -187,30 +199,42 @@ async fn follow(
     store: &Store,
     keys: (&[u8], &[u8]),
     revision: i64,
-    continues: impl AsyncFn(Event) -> bool,
+    continues: impl AsyncFn(Event) -> Result<bool, Problem>,
 ) -> Result<(), Problem> {
     let mut watchers = store.watchers();
-    watchers.add(0, keys, revision + 1, revision)?;
+    let (key, range_end) = (keys.0.into(), keys.1.into());
+    let request =
+        WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
+    watchers.add(0, &request, revision)?;
     loop {
         watchers.due().await?;
         let Some((_, Delivery::Events(events, _))) = watchers.take().await? else { return Ok(()) };
         for event in events {
-            if !continues(event).await {
+            if !continues(event).await? {
                 return Ok(());
             }
         }
     }
 }
 
-async fn if_unchanged(
+/// Returns the comparison that holds while a candidate has its key.
+fn is_candidate(LeaderKey { key, rev, .. }: LeaderKey) -> Compare {
+    Compare { target: COMPARE_CREATION, key, create_revision: rev, ..Default::default() }
+}
+
+async fn delete_if(store: &Store, compare: Compare) -> Result<TxnResponse, Problem> {
+    let delete = DeleteRangeRequest { key: compare.key.clone(), ..Default::default() };
+    run_if(store, compare, RequestOp { request_delete_range: Some(delete), ..Default::default() })
+        .await
+}
+
+async fn run_if(
     store: &Store,
-    LeaderKey { key, rev, .. }: LeaderKey,
+    compare: Compare,
     request: RequestOp,
 ) -> Result<TxnResponse, Problem> {
-    let same =
-        Compare { target: COMPARE_CREATION, key, create_revision: rev, ..Default::default() };
-    kv::txn(store, TxnRequest { compare: vec![same], success: vec![request], failure: vec![] })
-        .await
+    let (compare, success) = (vec![compare], vec![request]);
+    kv::txn(store, TxnRequest { compare, success, failure: Vec::new() }).await
 }
 
 fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Problem> {

@@ -29,7 +29,7 @@ pub(crate) async fn put(store: &Store, request: PutRequest) -> Result<PutRespons
     store.check_alarm()?;
     let mut result = store.fields("put", keywords).await?;
     let header = store.header(result.int("revision"));
-    Answer::new(store, false).put(&request, header, result).await
+    Answer::new(store, false).put(&request, header, result).await.map_err(incomplete)
 }
 
 pub(crate) async fn delete_range(
@@ -175,7 +175,8 @@ fn comparison(caller: &Caller, compare: &Compare) -> Result<Value, Problem> {
         1 => ("create_revision", compare.create_revision.into()),
         2 => ("mod_revision", compare.mod_revision.into()),
         3 => ("value", text_or_bytes(&compare.value)),
-        other => (choice(other, &["lease"; 5], "compare")?, compare.lease.into()),
+        4 => ("lease", compare.lease.into()),
+        _ => return Err(Problem::Invalid("etcdserver: invalid compare option".into())),
     };
     let operator = choice(compare.result, &["==", ">", "<", "!="], "compare")?;
     let mut parts = vec![text_or_bytes(&compare.key), target.into(), operator.into(), operand];
@@ -212,11 +213,11 @@ impl<'a> Answer<'a> {
         loop {
             let known = kvs.len();
             kvs.extend(part.list("entries").into_iter().filter_map(KeyValue::of));
+            self.charge.add(kvs.iter().skip(known).map(KeyValue::memory).sum())?;
             let rest = part.take("rest");
             if rest == Value::None {
                 return Ok(RangeResponse { header, kvs, more: part.flag("more"), count });
             }
-            self.charge.add(kvs.iter().skip(known).map(KeyValue::memory).sum())?;
             let limit = request.limit.saturating_sub_unsigned(kvs.len() as u64);
             let keywords = range_keywords(&self.store.caller, request)?;
             part = self.read(keywords.with("limit", limit).with("rest", rest)).await?;
@@ -272,7 +273,7 @@ impl<'a> Answer<'a> {
             let header = Some(ResponseHeader { revision: own, ..ResponseHeader::default() });
             match Operation::of(request)? {
                 Operation::Range(it) => {
-                    to.response_range = Some(self.range(it, header, result).await?)
+                    to.response_range = Some(self.range(it, header, result).await?);
                 }
                 Operation::Put(it) => to.response_put = Some(self.put(it, header, result).await?),
                 Operation::Delete(it) => {

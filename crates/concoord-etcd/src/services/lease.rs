@@ -55,7 +55,7 @@ pub(crate) async fn keep_alive(
             },
             Some(renewed) = async { Some(open.front_mut()?.await) } => {
                 open.pop_front();
-                replies.send(&renewed.expect("a renewal does not panic")?).await;
+                replies.send(&renewed.expect("a renewal does not panic")?).await?;
             }
         }
     }
@@ -71,11 +71,9 @@ pub(crate) async fn time_to_live(
     store: &Store,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Problem> {
-    let read = &store.caller.read;
-    read.check_any()?;
-    let keywords = Keywords::default().with("lease", id).set("keys", keys);
-    let mut lease = store.fields("lease", keywords.set("within", read.within())).await?;
-    let keys = lease.list("keys").iter().filter_map(|key| key.to().map(<[u8]>::to_vec)).collect();
+    store.caller.read.check_any()?;
+    let mut lease = store.fields("lease", Keywords::default().with("lease", id)).await?;
+    let keys = if keys { keys_of(store, id).await? } else { Vec::new() };
     Ok(LeaseTimeToLiveResponse {
         header: store.present_header().await?,
         id,
@@ -93,8 +91,30 @@ pub(crate) async fn leases(store: &Store, _: Empty) -> Result<LeaseLeasesRespons
 /// Returns the time to live of each lease.
 pub(crate) async fn all(store: &Store) -> Result<BTreeMap<i64, i64>, Problem> {
     store.caller.read.check_all()?;
-    let Fields(pairs) = store.fields("leases", Keywords::default()).await?;
-    Ok(pairs.iter().filter_map(|(id, ttl)| id.to().zip(ttl.to())).collect())
+    let mut all = BTreeMap::new();
+    loop {
+        let after = Keywords::default().with("after", all.keys().next_back().copied());
+        let Fields(page) = store.fields("leases", after).await?;
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page.iter().filter_map(|(id, ttl)| id.to::<i64>().zip(ttl.to())));
+    }
+}
+
+async fn keys_of(store: &Store, id: i64) -> Result<Vec<Vec<u8>>, Problem> {
+    let (mut keys, charge) = (Vec::<Vec<u8>>::new(), store.caller.budget.count(0));
+    let lease = Keywords::default().with("lease", id).set("within", store.caller.read.within());
+    loop {
+        let after = lease.clone().bytes("after", keys.last().map_or(&[], Vec::as_slice));
+        let page = store.call("lease_keys", after).await?;
+        let page: Vec<&[u8]> = page.to().unwrap_or_default();
+        if page.is_empty() {
+            return Ok(keys);
+        }
+        charge.add(page.iter().map(|key| key.len()).sum())?;
+        keys.extend(page.into_iter().map(<[u8]>::to_vec));
+    }
 }
 
 fn to_change(store: &Store, id: i64) -> Result<Keywords, Problem> {

@@ -24,7 +24,7 @@ const NO_SPACE: i32 = 1;
 const BLOB_BYTES: usize = 256 << 10;
 
 pub(crate) async fn member_list(cluster: &Cluster) -> Result<MemberListResponse, Problem> {
-    let facts = cluster.refresh().await?;
+    let facts = cluster.await_facts().await?;
     let members = facts.status.view.iter().flat_map(|view| &view.members).map(|(member, role)| {
         let name = member.address.to_string();
         let url = facts.settings.get(&format!("{URL_SETTING}{name}")).filter(|_| !member.witness);
@@ -105,7 +105,7 @@ pub(crate) async fn snapshot(store: &Store, _: Requests, replies: &Replies) -> R
     let mut remaining_bytes = file.len() as u64;
     for blob in file.chunks(BLOB_BYTES).map(<[u8]>::to_vec) {
         remaining_bytes -= blob.len() as u64;
-        replies.send(&SnapshotResponse { header: None, remaining_bytes, blob }).await;
+        replies.send(&SnapshotResponse { header: None, remaining_bytes, blob }).await?;
     }
     Ok(())
 }

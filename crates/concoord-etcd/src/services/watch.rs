@@ -43,10 +43,10 @@ pub(crate) async fn watch(
                 due?;
                 stream.deliver().await?;
             }
-            _ = ticks.tick() => stream.notify_progress().await,
+            _ = ticks.tick() => stream.notify_progress().await?,
             () = stream.watchers.passed(known), if stream.wanted_progress.is_some() => {}
         }
-        stream.answer_progress().await;
+        stream.answer_progress().await?;
     }
 }
 
@@ -57,14 +57,13 @@ struct Stream<'a> {
     /// By the ids of the watchers. One that a compaction has ended stays until it is cancelled.
     options: BTreeMap<i64, Options>,
     next_id: i64,
-    /// While a progress request is open: the least revision that its answer may have.
+    /// While a progress request is open: the revision at which it came.
     wanted_progress: Option<i64>,
 }
 
 struct Options {
     wants_puts: bool,
     wants_deletions: bool,
-    wants_previous: bool,
     wants_fragments: bool,
     wants_progress: bool,
     /// The least revision that may be reported as its progress.
@@ -84,12 +83,11 @@ impl Stream<'_> {
             self.watchers.remove(cancel.watch_id);
             if self.options.remove(&cancel.watch_id).is_some() {
                 let response = self.response(cancel.watch_id, present);
-                self.replies.send(&WatchResponse { canceled: true, ..response }).await;
+                self.replies.send(&WatchResponse { canceled: true, ..response }).await?;
             }
         } else if request.progress_request.is_some() && !self.options.is_empty() {
-            let least = self.options.values().map(|options| options.least_progress).max();
             // An earlier request is answered first, or frequent ones could delay that forever.
-            self.wanted_progress.get_or_insert(present.max(least.unwrap_or(0)));
+            self.wanted_progress.get_or_insert(present);
         }
         Ok(())
     }
@@ -105,16 +103,16 @@ impl Stream<'_> {
                 let response = self.response(NO_ID, facts.revision);
                 let refusal =
                     WatchResponse { created: true, canceled: true, cancel_reason, ..response };
-                self.replies.send(&refusal).await;
+                self.replies.send(&refusal).await?;
                 return Ok(());
             }
         };
         self.replies
             .send(&WatchResponse { created: true, ..self.response(id, facts.revision) })
-            .await;
+            .await?;
         if request.start_revision != 0 && request.start_revision < facts.compacted {
             self.watchers.remove(id);
-            self.send_compacted(id, facts.compacted).await;
+            self.send_compacted(id, facts.compacted).await?;
         }
         Ok(())
     }
@@ -137,16 +135,13 @@ impl Stream<'_> {
         let options = Options {
             wants_puts: !request.filters.contains(&0),
             wants_deletions: !request.filters.contains(&DELETE),
-            wants_previous: request.prev_kv,
             wants_fragments: request.fragment,
             wants_progress: request.progress_notify,
             least_progress: present.max(request.start_revision),
             is_quiet: true,
             _charge: self.store.caller.budget.reserve(size_of::<Options>()).map_err(reason)?,
         };
-        let start = if request.start_revision == 0 { present + 1 } else { request.start_revision };
-        self.watchers.add(id, (key, end), start.max(1), present).map_err(reason)?;
-        self.wanted_progress = self.wanted_progress.map(|it| it.max(options.least_progress));
+        self.watchers.add(id, request, present).map_err(reason)?;
         self.options.insert(id, options);
         Ok(id)
     }
@@ -156,10 +151,10 @@ impl Stream<'_> {
         for _ in 0..self.watchers.due_count() {
             match self.watchers.take().await? {
                 Some((id, Delivery::Events(events, revision))) => {
-                    self.send_events(id, events, revision).await;
+                    self.send_events(id, events, revision).await?;
                 }
                 Some((id, Delivery::Compacted(revision))) => {
-                    self.send_compacted(id, revision).await
+                    self.send_compacted(id, revision).await?;
                 }
                 None => {}
             }
@@ -167,56 +162,66 @@ impl Stream<'_> {
         Ok(())
     }
 
-    async fn send_events(&mut self, id: i64, mut events: Vec<Event>, revision: i64) {
+    async fn send_events(
+        &mut self,
+        id: i64,
+        mut events: Vec<Event>,
+        revision: i64,
+    ) -> Result<(), Problem> {
         let mut response = self.response(id, revision);
-        let Some(options) = self.options.get_mut(&id) else { return };
+        let Some(options) = self.options.get_mut(&id) else { return Ok(()) };
         events.retain(
             |it| if it.kind == DELETE { options.wants_deletions } else { options.wants_puts },
         );
         if events.is_empty() {
-            return;
+            // Sending would let other clients take their turn.
+            tokio::task::coop::consume_budget().await;
+            return Ok(());
         }
         options.is_quiet = false;
         let mut bytes = 0;
-        for mut event in events {
-            event.prev_kv.take_if(|_| !options.wants_previous);
+        for event in events {
             let size = event.encoded_len();
             if options.wants_fragments && bytes > 0 && bytes + size > ENTRY_BYTES_MAX {
                 let events = std::mem::take(&mut response.events);
                 self.replies
                     .send(&WatchResponse { fragment: true, events, ..response.clone() })
-                    .await;
+                    .await?;
                 bytes = 0;
             }
             bytes += size;
             response.events.push(event);
         }
-        self.replies.send(&response).await;
+        self.replies.send(&response).await
     }
 
-    async fn send_compacted(&self, id: i64, compact_revision: i64) {
+    async fn send_compacted(&self, id: i64, compact_revision: i64) -> Result<(), Problem> {
         let response = WatchResponse { canceled: true, compact_revision, ..self.response(id, 0) };
-        self.replies.send(&response).await;
+        self.replies.send(&response).await
     }
 
-    async fn notify_progress(&mut self) {
+    async fn notify_progress(&mut self) -> Result<(), Problem> {
         let wanted = self.options.iter_mut().filter(|(_, options)| options.wants_progress);
         let quiet = wanted.filter_map(|(id, options)| {
             std::mem::replace(&mut options.is_quiet, true).then_some((*id, options.least_progress))
         });
         for (id, least) in quiet.collect::<Vec<_>>() {
             if let Some(revision) = self.watchers.progress_of(id).filter(|it| *it >= least) {
-                self.replies.send(&self.response(id, revision)).await;
+                self.replies.send(&self.response(id, revision)).await?;
             }
         }
+        Ok(())
     }
 
-    async fn answer_progress(&mut self) {
-        if let Some(revision) = self.watchers.progress()
-            && self.wanted_progress.take_if(|least| *least <= revision).is_some()
+    async fn answer_progress(&mut self) -> Result<(), Problem> {
+        if let Some((present, revision)) = self.wanted_progress.zip(self.watchers.progress())
+            && revision >= present
+            && self.options.values().all(|options| revision >= options.least_progress)
         {
-            self.replies.send(&self.response(NO_ID, revision)).await;
+            self.wanted_progress = None;
+            self.replies.send(&self.response(NO_ID, revision)).await?;
         }
+        Ok(())
     }
 
     fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {

@@ -1,6 +1,6 @@
 //! Accepts connections, and limits them.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
@@ -15,6 +15,7 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
+use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -24,12 +25,17 @@ use tokio_rustls::TlsAcceptor;
 
 use super::replies::Response;
 use super::tls::{ServerTls, common_name};
+use crate::budget::{Budget, CONNECTION_BYTES, Charge};
+use crate::problem::Problem;
 
 /// Maximum number of connections. Further ones wait.
 const CONNECTIONS_MAX: usize = 16_384;
 
 /// Maximum number of connections that have shown no identity. Beyond it the oldest is closed.
 const STRANGERS_MAX: usize = 1024;
+
+/// Maximum number of open requests of a connection whose identity is not known yet.
+const STRANGER_REQUESTS_MAX: usize = 256;
 
 /// Maximum number of open requests of a connection. Clients queue further ones.
 const STREAMS_MAX: u32 = 4096;
@@ -48,8 +54,31 @@ pub(crate) struct Peer {
     pub(crate) ip: IpAddr,
     /// The common name in its certificate, if it has shown one.
     pub(crate) certificate_name: OnceCell<String>,
-    /// Whether one of its requests had an identity.
-    pub(crate) is_known: Cell<bool>,
+    /// Counts the connection towards the first identity that it has shown.
+    charge: OnceCell<Charge>,
+    /// For its requests whose identity is not known yet.
+    strangers: Budget,
+}
+
+impl Peer {
+    /// The connection has shown the identity with this budget.
+    pub(crate) fn admit(&self, budget: &Budget) -> Result<(), Problem> {
+        if self.charge.get().is_none() {
+            drop(self.charge.set(budget.reserve(CONNECTION_BYTES)?));
+        }
+        Ok(())
+    }
+
+    /// Counts a request whose identity is not known yet.
+    pub(crate) fn charge_stranger(&self) -> Result<Charge, Problem> {
+        self.strangers.reserve(1)
+    }
+}
+
+/// The replica needs the other half of the files.
+fn connections_max() -> usize {
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+    CONNECTIONS_MAX.min(files.unwrap_or(usize::MAX) / 2)
 }
 
 /// Serves connections. It never returns.
@@ -63,19 +92,24 @@ pub(crate) async fn serve(
     loop {
         let accepted = tokio::select! {
             Some(_) = open.join_next() => continue,
-            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => accepted,
+            accepted = listener.accept(), if open.len() < connections_max() => accepted,
         };
         let Ok((stream, address)) = accepted.inspect_err(|it| tracing::warn!("--etcd: {it}"))
         else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        strangers.retain(|(peer, _)| peer.upgrade().is_some_and(|peer| !peer.is_known.get()));
+        strangers
+            .retain(|(peer, _)| peer.upgrade().is_some_and(|peer| peer.charge.get().is_none()));
         if strangers.len() >= STRANGERS_MAX {
             strangers.pop_front().inspect(|(_, oldest)| oldest.abort());
         }
-        let (certificate_name, is_known) = Default::default();
-        let peer = Rc::new(Peer { ip: address.ip(), certificate_name, is_known });
+        let peer = Rc::new(Peer {
+            ip: address.ip(),
+            certificate_name: OnceCell::new(),
+            charge: OnceCell::new(),
+            strangers: Budget::of(STRANGER_REQUESTS_MAX),
+        });
         let stranger = Rc::downgrade(&peer);
         let tls = tls.as_ref().map(|tls| tls.0.clone());
         let served = serve_socket(stream, tls, peer, Rc::clone(&answer));

@@ -53,16 +53,22 @@ impl Encoding {
     }
 
     /// Returns the response of a stream, and the end that sends into it.
-    pub(crate) fn stream(self, budget: Budget) -> (Response, Replies) {
-        let (messages_tx, messages_rx) = mpsc::channel(PLACES);
-        let messages = ReceiverStream::new(messages_rx);
-        let response = match self {
-            Self::Grpc => grpc_response(messages.map(|it: Result<_, Problem>| Ok(it?))),
-            Self::Json => {
-                let lines = messages.map(|it| it.map_or_else(error_line, Bytes::from_owner));
-                let frames = lines.map(|line| Ok::<_, Status>(Frame::data(line)));
-                with_type("application/json", Body::new(StreamBody::new(frames)))
+    pub(crate) fn stream(self, budget: Budget) -> (impl Future<Output = Response>, Replies) {
+        let (messages_tx, mut messages_rx) = mpsc::channel::<Result<_, Problem>>(PLACES);
+        let response = async move {
+            if self == Self::Grpc {
+                return grpc_response(ReceiverStream::new(messages_rx).map(|it| Ok(it?)));
             }
+            // Clients that expect one message look only at the status of HTTP.
+            let first = messages_rx.recv().await;
+            let status =
+                if let Some(Err(it)) = &first { http_status(it.code()) } else { StatusCode::OK };
+            let messages = tokio_stream::iter(first).chain(ReceiverStream::new(messages_rx));
+            let lines = messages.map(|it| it.map_or_else(error_line, Bytes::from_owner));
+            let frames = lines.map(|line| Ok::<_, Status>(Frame::data(line)));
+            let mut response = with_type("application/json", Body::new(StreamBody::new(frames)));
+            *response.status_mut() = status;
+            response
         };
         (response, Replies { encoding: self, budget, messages_tx })
     }
@@ -91,13 +97,16 @@ pub(crate) struct Replies {
 
 impl Replies {
     /// Waits until the client can take the message. If the client has left, it never returns.
-    pub(crate) async fn send(&self, message: &impl Message) {
+    pub(crate) async fn send(&self, message: &impl Message) -> Result<(), Problem> {
+        // Unread messages may have used up the budget.
+        self.budget.reserve(message.encoded_len())?;
         let encoded = self.encoding.encode(message, ["{\"result\":", "}\n"], &self.budget);
         let places = PLACES.min(1 + encoded.0.len() / PLACE_BYTES);
         match self.messages_tx.reserve_many(places).await.ok().and_then(|mut it| it.next()) {
             Some(place) => place.send(Ok(encoded)),
             None => std::future::pending().await,
         }
+        Ok(())
     }
 
     /// Waits until the client has left.
@@ -144,11 +153,12 @@ fn error_line(problem: Problem) -> Bytes {
 #[expect(clippy::wildcard_enum_match_arm, reason = "no problem has the other codes")]
 const fn http_status(code: Code) -> StatusCode {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+            StatusCode::BAD_REQUEST
+        }
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
-        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,

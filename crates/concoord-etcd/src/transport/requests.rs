@@ -3,11 +3,13 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use concoord_core::builtin::keyspace::{ENTRY_BYTES_MAX, KeyspaceError, REQUESTS_MAX};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use tokio::time::timeout;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
@@ -24,6 +26,9 @@ const JSON_BYTES_MAX: usize = 3 << 20;
 
 /// Maximum number of values in a JSON message. Each takes far more memory than its text.
 const JSON_VALUES_MAX: usize = 16 * REQUESTS_MAX;
+
+/// How long the only message of a request may take to arrive.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The initial size of tonic's buffers, and the bytes after which it sends.
 pub(super) fn buffer_settings() -> BufferSettings {
@@ -61,9 +66,11 @@ impl Requests {
         Self { source, charge, has_returned: false }
     }
 
-    /// Returns the only message. An empty body stands for one without fields.
+    /// Returns the only message. In JSON, an empty body stands for one without fields.
     pub(crate) async fn single<T: Message>(&mut self) -> Result<T, Problem> {
-        self.next().await.map(Option::unwrap_or_default)
+        let message = timeout(MESSAGE_TIMEOUT, self.next()).await.or(Err(Problem::TimedOut))??;
+        let empty = matches!(self.source, Source::Json(..)).then(T::default);
+        message.or(empty).ok_or_else(|| Problem::Internal("the request has no message".into()))
     }
 
     /// Returns the next message; `None` after the last one. It may be cancelled.
@@ -150,7 +157,7 @@ impl Body for Metered {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Poll::Ready(ready!(Pin::new(&mut self.body).poll_frame(context)).map(|frame| {
-            let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
+            let frame = frame.map_err(|error| Status::aborted(error.to_string()))?;
             self.charge.add(frame.data_ref().map_or(0, Bytes::len))?;
             Ok(frame)
         }))
@@ -228,7 +235,9 @@ impl JsonSplitter {
 }
 
 fn without_byte_order_mark(message: Bytes) -> Bytes {
-    message.strip_prefix("\u{feff}".as_bytes()).map_or(message.clone(), |it| message.slice_ref(it))
+    message
+        .strip_prefix("\u{feff}".as_bytes())
+        .map_or_else(|| message.clone(), |it| message.slice_ref(it))
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> String {
     // A subject is a list of sets of attributes. An attribute is its type and its value.
     let names = elements(parsed.subject()).flat_map(elements).filter_map(|attribute| {
         let mut parts = elements(attribute);
-        parts.next().filter(|kind| *kind == COMMON_NAME).and(parts.next())
+        parts.next().filter(|kind| *kind == COMMON_NAME).and_then(|_| parts.next())
     });
     String::from_utf8_lossy(names.last().unwrap_or_default()).into()
 }

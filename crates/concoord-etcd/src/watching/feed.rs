@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use concoord::Value;
 use concoord_core::builtin::keyspace::KeyspaceError;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::watcher_index::{Watcher, WatcherIndex};
 use crate::api::{DELETE, Event, KeyValue};
@@ -20,6 +20,9 @@ const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// Bytes after which a watcher gets no further revision in the same response.
 const PAGE_FULL_BYTES: usize = 512 << 10;
 
+/// How many watchers read from the replica at the same time. Each may hold a whole revision.
+const CATCHING_UP_MAX: usize = 4;
+
 pub(crate) struct Feed {
     pub(super) cluster: Rc<Cluster>,
     /// All watchers are marked for the changes up to this revision.
@@ -27,6 +30,7 @@ pub(crate) struct Feed {
     index: RefCell<WatcherIndex>,
     window: RefCell<Window>,
     first_watcher: Notify,
+    catching_up: Semaphore,
 }
 
 /// All changes from a revision up to that of the feed.
@@ -53,6 +57,7 @@ impl Feed {
             index: RefCell::default(),
             window: RefCell::default(),
             first_watcher: Notify::new(),
+            catching_up: Semaphore::new(CATCHING_UP_MAX),
         }
     }
 
@@ -90,7 +95,9 @@ impl Feed {
     /// Takes the next changes. Returns whether there may be more.
     async fn advance(&self) -> Result<bool, Problem> {
         let known = self.revision();
-        let page = self.read_replica(Keywords::of_keys(&[0], &[0]), known + 1).await;
+        let page = self
+            .read_replica(Keywords::of_keys(&[0], &[0]).with("previous", true), known + 1)
+            .await;
         let (events, revision, has_more) = match page {
             Ok(page) => (Some(page.events), page.revision, page.is_cut),
             Err(Problem::Keyspace(KeyspaceError::Compacted)) => {
@@ -116,9 +123,7 @@ impl Feed {
                 self.skip_to(revision);
             }
             Some(events) => {
-                for (key, revision) in events.iter().map(Event::place) {
-                    index.of_key(key).for_each(|watcher| watcher.mark(revision, revision));
-                }
+                index.mark(&events);
                 self.window.borrow_mut().extend(events);
                 self.revision.send_replace(revision);
             }
@@ -142,7 +147,9 @@ impl Feed {
         (first, last): (i64, i64),
     ) -> Result<Page, Problem> {
         if first < self.window.borrow().start {
-            return self.read_replica(watcher.keywords.clone().with("until", last), first).await;
+            let _turn = self.catching_up.acquire().await;
+            let keywords = watcher.keywords.clone().set("previous", watcher.wants_previous);
+            return self.read_replica(keywords.with("until", last), first).await;
         }
         let events = &self.window.borrow().events;
         let later = events.range(events.partition_point(|event| event.place().1 < first)..);
@@ -154,7 +161,8 @@ impl Feed {
             }
             if watcher.keys.contains(key) {
                 bytes += memory(event);
-                found.push(event.clone());
+                let prev_kv = event.prev_kv.as_ref().filter(|_| watcher.wants_previous).cloned();
+                found.push(Event { kind: event.kind, kv: event.kv.clone(), prev_kv });
             }
         }
         Ok(Page { events: found, revision: last, is_cut: false })

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use concoord_core::builtin::keyspace::KeyRange;
 use tokio::sync::Notify;
 
+use crate::api::Event;
 use crate::budget::Charge;
 use crate::fields::Keywords;
 
@@ -16,6 +17,7 @@ pub(super) struct Watcher {
     pub(super) keys: KeyRange,
     /// The same keys, for a call.
     pub(super) keywords: Keywords,
+    pub(super) wants_previous: bool,
     pub(super) start: i64,
     /// The first and the last revision that may have changes which it has not got.
     pub(super) due: Cell<Option<(i64, i64)>>,
@@ -80,10 +82,27 @@ impl WatcherIndex {
         }
     }
 
-    pub(super) fn of_key(&self, key: &[u8]) -> impl Iterator<Item = &Rc<Watcher>> {
-        let groups =
-            self.0.range(..=key.len()).filter_map(|(length, it)| it.get(key.get(..*length)?));
-        groups.flat_map(Group::values).filter(|watcher| watcher.keys.contains(key))
+    /// Marks the watchers of these changes, which are in the order of their revisions.
+    pub(super) fn mark(&self, events: &[Event]) {
+        let mut touched = HashMap::<&[u8], (&Group, Vec<_>)>::new();
+        for (key, revision) in events.iter().map(Event::place) {
+            for (length, groups) in self.0.range(..=key.len()) {
+                if let Some((prefix, group)) = groups.get_key_value(key.split_at(*length).0) {
+                    touched.entry(prefix).or_insert((group, Vec::new())).1.push((key, revision));
+                }
+            }
+        }
+        // Each watcher is looked at once, however many changes there are.
+        for (group, mut changes) in touched.into_values() {
+            let [first, last] = [changes.first(), changes.last()].map(|it| it.map_or(0, |it| it.1));
+            changes.sort_unstable();
+            for watcher in group.values() {
+                let least = changes.partition_point(|(key, _)| *key < watcher.keys.start());
+                if changes.get(least).is_some_and(|(key, _)| watcher.keys.contains(key)) {
+                    watcher.mark(first, last);
+                }
+            }
+        }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Rc<Watcher>> {

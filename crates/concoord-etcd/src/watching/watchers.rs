@@ -8,7 +8,7 @@ use concoord_core::builtin::keyspace::{KeyRange, KeyspaceError};
 
 use super::feed::Feed;
 use super::watcher_index::{Inbox, Watcher};
-use crate::api::Event;
+use crate::api::{Event, WatchCreateRequest};
 use crate::budget::{Budget, WATCHER_BYTES};
 use crate::fields::Keywords;
 use crate::problem::Problem;
@@ -33,21 +33,25 @@ impl Watchers {
         Self { feed, budget, inbox: Rc::default(), by_id: HashMap::new() }
     }
 
-    /// Adds a watcher with a new id, for the changes from the revision `start` on. `present` is a
-    /// revision that this replica has had.
+    /// Adds a watcher with a new id. `present` is a revision that this replica has had.
     pub(crate) fn add(
         &mut self,
         id: i64,
-        (key, end): (&[u8], &[u8]),
-        start: i64,
+        request: &WatchCreateRequest,
         present: i64,
     ) -> Result<(), Problem> {
+        let (key, end) = (&request.key, &request.range_end);
         let watcher = Rc::new(Watcher {
             _charge: self.budget.reserve(WATCHER_BYTES + 4 * (key.len() + end.len()))?,
             id,
             keys: KeyRange::new(key, end),
             keywords: Keywords::of_keys(key, end),
-            start,
+            wants_previous: request.prev_kv,
+            start: if request.start_revision == 0 {
+                present + 1
+            } else {
+                request.start_revision.max(1)
+            },
             due: Cell::new(None),
             inbox: Rc::clone(&self.inbox),
         });
@@ -62,12 +66,16 @@ impl Watchers {
 
     /// Returns the revision up to which a watcher has got all its changes, unless it is due.
     pub(crate) fn progress_of(&self, id: i64) -> Option<i64> {
-        self.by_id.get(&id).filter(|it| it.due.get().is_none()).map(|_| self.feed.revision())
+        self.by_id.get(&id).filter(|it| it.due.get().is_none()).and_then(|_| self.reached())
     }
 
     /// Returns the same for all watchers together.
     pub(crate) fn progress(&self) -> Option<i64> {
-        (self.due_count() == 0 && !self.by_id.is_empty()).then(|| self.feed.revision())
+        self.reached().filter(|_| self.due_count() == 0 && !self.by_id.is_empty())
+    }
+
+    fn reached(&self) -> Option<i64> {
+        (!self.inbox.is_broken.get()).then(|| self.feed.revision())
     }
 
     /// Waits until the feed has passed a revision.
@@ -91,7 +99,7 @@ impl Watchers {
             }
             self.inbox.wake.notified().await;
         }
-        Err(Problem::Unavailable("the revision of this replica has gone back".into()))
+        Err(gone_back())
     }
 
     /// Returns the id of a due watcher, and what it gets. It must not be cancelled.
@@ -108,8 +116,7 @@ impl Watchers {
             page => page?,
         };
         if page.revision < due.0 {
-            self.inbox.is_broken.set(true);
-            return Ok(None);
+            return Err(gone_back());
         }
         // The feed may have marked it again during the read.
         let left = watcher.due.take().filter(|(_, last)| *last > page.revision);
@@ -117,6 +124,10 @@ impl Watchers {
         let revision = self.progress_of(watcher.id).unwrap_or(page.revision);
         Ok(Some((watcher.id, Delivery::Events(page.events, revision))))
     }
+}
+
+fn gone_back() -> Problem {
+    Problem::Unavailable("the revision of this replica has gone back".into())
 }
 
 impl Drop for Watchers {

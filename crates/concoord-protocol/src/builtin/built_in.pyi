@@ -913,13 +913,15 @@ class Keyspace:
         key: bytes | str,
         end: bytes | str = b"",
         prefix: bool = False,
+        previous: bool = False,
         until: int | None = None,
         position: int = 0,
     ) -> dict[str, Any]:
         """Return the `changes` of keys from the revision `start` on, complete up to `revision`.
 
-        Each is an entry and the previous one or None. A deletion has the version 0. A long result
-        has a `position`: pass it with the `start` after `revision` to get the next part.
+        Each is an entry, and with `previous` the one before it, or else None. A deletion has the
+        version 0. A long result has a `position`: pass it with the `start` after `revision` to get
+        the next part.
         """
     @_adds
     @_call
@@ -932,13 +934,16 @@ class Keyspace:
     def revoke(self, lease: int, within: list[bytes | str] | None = None) -> int:
         """End a lease, and delete its keys. Return the revision."""
     @_call
-    def lease(
-        self, lease: int, keys: bool = False, within: list[bytes | str] | None = None
-    ) -> dict[str, Any] | None:
-        """Return the `ttl`, `remaining` seconds and `keys` of a lease, or None if it has ended."""
+    def lease(self, lease: int) -> dict[str, Any] | None:
+        """Return the `ttl` and the `remaining` seconds of a lease, or None if it has ended."""
     @_read
-    def leases(self) -> dict[int, int]:
-        """Return the `ttl` of each lease, by its id."""
+    def lease_keys(
+        self, lease: int, after: bytes | str = b"", within: list[bytes | str] | None = None
+    ) -> list[bytes]:
+        """Return up to 512 KiB of the keys of a lease that follow the key `after`."""
+    @_read
+    def leases(self, after: int | None = None) -> dict[int, int]:
+        """Return the id and the `ttl` of up to 20,000 leases that follow the id `after`."""
     @_call
     def compact(self, revision: int) -> int:
         """Delete the versions that ended up to a revision. Return the present revision."""

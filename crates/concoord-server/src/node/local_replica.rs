@@ -63,7 +63,7 @@ impl LocalReplica {
     /// Waits until the replica has applied an entry since this clone has last waited.
     pub async fn applied_more(&mut self) {
         if self.applied.changed().await.is_err() {
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 
@@ -93,8 +93,12 @@ impl LocalReplica {
         ask: impl FnOnce(&ReplicaHandle, &Authenticator) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let (answer_tx, answer_rx) = oneshot::channel();
-        // The front end may no longer wait.
-        let question: Question = Box::new(|one, other| drop(answer_tx.send(ask(one, other))));
+        let question: Question = Box::new(|replica, authenticator| {
+            // The front end may no longer wait.
+            if !answer_tx.is_closed() {
+                drop(answer_tx.send(ask(replica, authenticator)));
+            }
+        });
         self.questions_tx.send(question).map_err(|_| Error::Closed)?;
         answer_rx.await.map_err(|_| Error::Closed)
     }

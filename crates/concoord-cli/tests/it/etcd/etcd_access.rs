@@ -5,8 +5,9 @@ use concoord_etcd::api::{
     HeaderResponse, LeaseId, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
     RoleRequest, TxnRequest, UserRequest, WatchCreateRequest,
 };
-use concoord_test::wait::SOON;
+use concoord_test::SOON;
 use tokio::time::timeout;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::{Etcd, all_keys, put_request, single, start};
 use crate::processes::{Host, concoord};
@@ -91,15 +92,25 @@ async fn lease_with_the_keys_of_others_can_not_be_used() {
 }
 
 #[tokio::test]
-async fn revocation_ends_open_streams() {
+async fn revocation_ends_open_streams_and_requests_that_have_begun() {
     let (replica, address) = start(&Host::new(), 2379, &[]);
     let etcd = with_token(&Etcd::connect(address).await, "app", &["--read", "*"]).await;
     let mut watch = etcd.watch(0).await;
+    let (late_tx, late_rx) = tokio::sync::mpsc::unbounded_channel();
+    let connection = etcd.connection.clone();
+    let late = tokio::spawn(async move {
+        connection
+            .stream::<Empty>("/etcdserverpb.KV/Range", UnboundedReceiverStream::new(late_rx))
+            .await
+    });
+    etcd.range("a", "").await.unwrap();
     let revoke = ["key", "revoke", "app", "-b", &replica.address.to_string()];
     assert!(concoord(&revoke).output().unwrap().status.success());
     let ended = timeout(SOON, watch.responses.next()).await.unwrap().unwrap_err();
     assert_eq!(ended.to_string(), "etcdserver: invalid auth token");
     assert_eq!(etcd.range("a", "").await.unwrap_err(), ended.to_string());
+    late_tx.send(RangeRequest { key: "a".into(), ..Default::default() }).unwrap();
+    assert_eq!(late.await.unwrap().unwrap_err().to_string(), ended.to_string());
 }
 
 #[tokio::test]

@@ -56,6 +56,22 @@ async fn lock_skips_waiters_that_have_left_or_expired() {
 }
 
 #[tokio::test]
+async fn abandoned_request_does_not_release_the_lock_of_its_repetition() {
+    let (_replica, etcd) = single().await;
+    let held = lock(&etcd, etcd.grant(600).await).await.unwrap().unwrap();
+    let (mut watch, lease) = (etcd.watch(0).await, etcd.grant(600).await);
+    let first = lock(&etcd, lease);
+    watch.next().await;
+    let repetition = lock(&etcd, lease);
+    watch.next().await;
+    first.abort();
+    first.await.unwrap_err();
+    etcd.call::<HeaderResponse>("Lock/Unlock", UnlockRequest { key: held.key }).await.unwrap();
+    let key = repetition.await.unwrap().unwrap().key;
+    assert_eq!(etcd.range("l/", "l0").await.unwrap().kvs[0].key, key);
+}
+
+#[tokio::test]
 async fn other_requests_name_the_command_that_does_the_job() {
     let (_replica, etcd) = single().await;
     for (method, command) in [

@@ -7,23 +7,28 @@ use concoord_protocol::value::Value;
 
 use super::key_reads::Fields;
 use super::key_requests::{Compare, Put, Request, Target};
+use super::key_versions::At;
 use super::{KeyRange, Keyspace, KeyspaceError};
 
-/// Maximum number of keys in all ranges of a transaction. All other calls wait while it runs.
-const VISITED_KEYS_MAX: usize = 2_000_000;
+/// Maximum number of keys and of their KiB in all ranges of a transaction. All other calls wait
+/// while it runs.
+const WORK_MAX: usize = 2_000_000;
+
+/// How many times the keys of a sorted range count.
+const SORT_PASSES: usize = 8;
 
 pub(super) enum Plan {
     /// A request that is no transaction.
     Single(Request),
     Branch {
         succeeded: bool,
-        steps: Vec<Plan>,
+        steps: Vec<Self>,
     },
 }
 
 impl Plan {
     pub(super) fn of(space: &Keyspace, request: Request) -> Result<Self, KeyspaceError> {
-        let mut planner = Planner { space, keys_left: None };
+        let mut planner = Planner { space, work_left: None };
         if let Request::Put(put) = &request {
             // etcd checks the lease first only outside of transactions.
             planner.check_lease(put)?;
@@ -46,7 +51,7 @@ impl Plan {
 struct Planner<'a> {
     space: &'a Keyspace,
     /// `None` outside of a transaction.
-    keys_left: Option<usize>,
+    work_left: Option<usize>,
 }
 
 impl Planner<'_> {
@@ -54,11 +59,11 @@ impl Planner<'_> {
         let versions = &self.space.versions;
         match &request {
             Request::Range(range) => {
-                match &range.rest {
-                    Some(rest) => versions.check_kept(rest.at.revision)?,
-                    None => drop(versions.at_revision(range.revision)?),
-                }
-                self.visit(&range.keys)?;
+                let at = match &range.rest {
+                    Some(rest) => versions.check_kept(rest.at.revision).map(|()| Some(rest.at))?,
+                    None => versions.at_revision(range.revision)?,
+                };
+                self.visit(&range.keys, at, if range.needs_sorting() { SORT_PASSES } else { 1 })?;
             }
             Request::Put(put) => {
                 let keeps = put.value.is_none() || put.lease.is_none();
@@ -67,12 +72,12 @@ impl Planner<'_> {
                 }
                 self.check_lease(put)?;
             }
-            Request::Delete(delete) => self.visit(&delete.keys)?,
+            Request::Delete(delete) => self.visit(&delete.keys, None, 1)?,
             Request::Txn(_) => {}
         }
         let Request::Txn(txn) = request else { return Ok(Plan::Single(request)) };
-        self.keys_left.get_or_insert(VISITED_KEYS_MAX);
-        txn.compare.iter().try_for_each(|compare| self.visit(&compare.keys))?;
+        self.work_left.get_or_insert(WORK_MAX);
+        txn.compare.iter().try_for_each(|compare| self.visit(&compare.keys, None, 1))?;
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { txn.success } else { txn.failure };
         let steps = branch.into_iter().map(|it| self.plan(it)).collect::<Result<_, _>>()?;
@@ -84,11 +89,19 @@ impl Planner<'_> {
         lease.map_or(Ok(()), |id| self.space.leases.check(id, put.within.as_deref()))
     }
 
-    fn visit(&mut self, keys: &KeyRange) -> Result<(), KeyspaceError> {
-        if let Some(left) = &mut self.keys_left {
-            let count = self.space.versions.count_stored(keys, *left + 1);
-            *left = left.checked_sub(count).ok_or(KeyspaceError::TooManyKeys)?;
-        }
+    /// Counts the work of looking at keys so many times.
+    fn visit(
+        &mut self,
+        keys: &KeyRange,
+        at: Option<At>,
+        times: usize,
+    ) -> Result<(), KeyspaceError> {
+        let (versions, Some(left)) = (&self.space.versions, &mut self.work_left) else {
+            return Ok(());
+        };
+        let mut weights = versions.weights(keys, at.unwrap_or_else(|| versions.now()));
+        let rest = weights.try_fold(*left, |left, weight| left.checked_sub(weight * times));
+        *left = rest.ok_or(KeyspaceError::TooManyKeys)?;
         Ok(())
     }
 

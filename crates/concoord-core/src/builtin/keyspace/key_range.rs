@@ -36,6 +36,12 @@ impl KeyRange {
         Self::new(prefix, &prefix_end(prefix))
     }
 
+    /// Returns the first key that can be in it.
+    #[must_use]
+    pub fn start(&self) -> &[u8] {
+        &self.start
+    }
+
     /// Whether no key can be in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -68,7 +74,7 @@ impl KeyRange {
         let equal = std::iter::zip(start, end).take_while(|(one, other)| one == other).count();
         // The range from `ab` to `ac` has one byte more in common than its bounds.
         let longer = start.get(..=equal).filter(|longer| prefix_end(longer) == end);
-        longer.unwrap_or(start.split_at(equal).0)
+        longer.unwrap_or_else(|| start.split_at(equal).0)
     }
 
     /// Returns the part after a key.

@@ -48,6 +48,14 @@ impl Room {
         self.0 >= RESULT_FULL_BYTES
     }
 
+    /// Takes a key, unless the result is full.
+    pub(super) fn key(&mut self, key: &[u8]) -> Option<Value> {
+        (!self.is_full()).then(|| {
+            self.0 += key.len() + ENTRY_OVERHEAD_BYTES;
+            key.into()
+        })
+    }
+
     fn entry(&mut self, change: &Change, has_value: bool) -> Value {
         let value_bytes = if has_value { change.value().len() } else { 0 };
         self.0 += change.key().len() + value_bytes + ENTRY_OVERHEAD_BYTES;
@@ -111,7 +119,7 @@ fn selected<'a>(
         let Stamp { create_revision, mod_revision, .. } = change.stamp;
         is_between(create_revision, range.created) && is_between(mod_revision, range.modified)
     };
-    if range.sort_by == Target::Key && !range.is_descending {
+    if !range.needs_sorting() {
         let rest = after.map(|key| range.keys.after(key));
         return Box::new(versions.range(rest.as_ref().unwrap_or(&range.keys), at).filter(passes));
     }
@@ -137,6 +145,7 @@ fn selected<'a>(
 pub(super) fn changes(versions: &KeyVersions, call: &BoundCall<'_>) -> Result<Value, Exception> {
     let (start, keys) = (call.get::<i64>("start")?.max(1), key_requests::keys(call)?);
     let mut until = call.get::<Option<i64>>("until")?.unwrap_or(i64::MAX).min(versions.revision());
+    let wants_previous: bool = or_default(call, "previous")?;
     versions.check_kept(start)?;
     let (mut room, mut found, mut fields) = (Room::default(), Vec::new(), Fields::default());
     let all = versions.changes(start, or_default(call, "position")?);
@@ -152,7 +161,7 @@ pub(super) fn changes(versions: &KeyVersions, call: &BoundCall<'_>) -> Result<Va
         if keys.contains(change.key()) {
             let before = At { revision: mod_revision - 1, position: 0 };
             let previous = versions.find(change.key(), before);
-            let previous = previous.filter(|_| create_revision != mod_revision);
+            let previous = previous.filter(|_| wants_previous && create_revision != mod_revision);
             let previous = previous.map(|it| room.entry(it, true));
             found.push(Value::Tuple(vec![room.entry(change, true), previous.into()]));
         }

@@ -138,6 +138,10 @@ impl From<Rest> for Value {
 }
 
 impl Range {
+    pub(super) fn needs_sorting(&self) -> bool {
+        self.sort_by != Target::Key || self.is_descending
+    }
+
     /// Returns the request for all entries of a range, or only for their number.
     pub(super) const fn plain(keys: KeyRange, has_entries: bool) -> Self {
         Self {
@@ -323,8 +327,8 @@ fn comparison(value: &Value) -> Result<Compare, Exception> {
 /// Returns the keys that these requests may put, and the ranges that they may delete. Fails if a key
 /// is put twice, or is put and deleted.
 ///
-/// It accepts what etcd does. That overlooks a deletion without an end, and one in a nested
-/// transaction that follows the nested transaction of the put.
+/// Like etcd, it overlooks two kinds of deletions: those without an end, and those in a later nested
+/// transaction than the put.
 fn changed_keys(requests: &[Request]) -> Result<(BTreeSet<&[u8]>, Vec<&KeyRange>), KeyspaceError> {
     let (mut puts, mut deleted, mut own, mut nested) = (BTreeSet::new(), vec![], vec![], vec![]);
     for request in requests {

@@ -192,9 +192,10 @@ impl KeyVersions {
         self.keys.range::<[u8], _>(keys.bounds()).filter_map(move |(_, it)| it.at(at))
     }
 
-    /// Counts the keys that [`KeyVersions::range`] has to look at, up to a maximum.
-    pub(super) fn count_stored(&self, keys: &KeyRange, max: usize) -> usize {
-        self.keys.range::<[u8], _>(keys.bounds()).take(max).count()
+    /// Returns the work for each key that a range has to look at: 1, and 1 more for each KiB.
+    pub(super) fn weights(&self, keys: &KeyRange, at: At) -> impl Iterator<Item = usize> {
+        let stored = self.keys.range::<[u8], _>(keys.bounds());
+        stored.map(move |(_, it)| 1 + it.at(at).map_or(0, |change| change.record.len() / 1024))
     }
 
     /// Returns the changes from a revision and a position on.
@@ -268,7 +269,8 @@ impl KeyVersions {
         if least > REVISION_MAX {
             return Err(Exception::builtin("ValueError", "a revision is at most 2**62"));
         }
-        let revision = least.max(self.marks.revision + 1);
+        // With a gap, each watcher learns that it has missed something.
+        let revision = least.max(self.marks.revision + 2);
         self.marks = Marks { revision, compacted: revision, oldest: revision, ..self.marks };
         self.prune(records);
         Ok(revision)

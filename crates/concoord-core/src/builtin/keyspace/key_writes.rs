@@ -106,7 +106,7 @@ impl Keyspace {
         context: &mut Context<'_>,
     ) -> Result<Value, Exception> {
         let id = call.get("lease")?;
-        self.leases.exists(id, call)?;
+        self.leases.check_rights(id, call)?;
         let ttl = self.leases.renew(id, &mut self.records, context).unwrap_or(0);
         Ok(Fields::default().with("ttl", ttl).with_revision(self.versions.revision()))
     }

@@ -6,8 +6,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use concoord_protocol::value::{Exception, Value};
 
-use super::key_reads::Fields;
-use super::{KeyRange, KeyspaceError, Records, key_requests};
+use super::key_reads::{Fields, Room};
+use super::key_requests::{Key, or_default, within};
+use super::{KeyRange, KeyspaceError, Records};
 use crate::builtin::tracker;
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Context};
@@ -18,6 +19,9 @@ pub(super) const LEASE_RECORDS: u64 = 0;
 /// A shorter time to live is raised to this one, and a longer one is refused, as in etcd.
 const TTL_MIN_SECONDS: i64 = 2;
 const TTL_MAX_SECONDS: i64 = 9_000_000_000;
+
+/// Maximum number of leases in one result.
+const LISTED_MAX: usize = 20_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Leases(BTreeMap<i64, Lease>);
@@ -56,8 +60,16 @@ impl Leases {
         self.0.len()
     }
 
-    pub(super) fn ttls(&self) -> BTreeMap<i64, i64> {
-        self.0.iter().map(|(id, lease)| (*id, lease.ttl_seconds)).collect()
+    pub(super) fn ids(&self) -> impl Iterator<Item = i64> {
+        self.0.keys().copied()
+    }
+
+    /// Carries out the method `leases`.
+    pub(super) fn page(&self, after: Option<i64>) -> Value {
+        let later =
+            self.0.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let pairs = later.take(LISTED_MAX).map(|(id, it)| ((*id).into(), it.ttl_seconds.into()));
+        Value::Map(pairs.collect())
     }
 
     /// Fails unless the lease exists, and has only keys in these ranges.
@@ -67,30 +79,29 @@ impl Leases {
         is_allowed.then_some(()).ok_or(KeyspaceError::PermissionDenied)
     }
 
-    /// Like [`Leases::check`], but returns whether the lease exists.
-    pub(super) fn exists(&self, id: i64, call: &BoundCall<'_>) -> Result<bool, Exception> {
-        match self.check(id, key_requests::within(call)?.as_deref()) {
-            Err(KeyspaceError::LeaseNotFound) => Ok(false),
-            checked => Ok(checked.map(|()| true)?),
+    /// Like [`Leases::check`], but accepts a lease that has ended.
+    pub(super) fn check_rights(&self, id: i64, call: &BoundCall<'_>) -> Result<(), Exception> {
+        match self.check(id, within(call)?.as_deref()) {
+            Err(KeyspaceError::LeaseNotFound) => Ok(()),
+            checked => Ok(checked?),
         }
     }
 
     /// Carries out the method `lease`.
-    pub(super) fn describe(
-        &self,
-        call: &BoundCall<'_>,
-        context: &Context<'_>,
-    ) -> Result<Value, Exception> {
-        let id = call.get("lease")?;
-        let wants_keys = call.get::<Option<bool>>("keys")? == Some(true);
-        self.exists(id, call)?;
-        let Some(lease) = self.0.get(&id) else { return Ok(Value::None) };
-        let keys = lease.keys.iter().take_while(|_| wants_keys).map(|key| Value::from(&**key));
-        Ok(Fields::default()
-            .with("ttl", lease.ttl_seconds)
-            .with("remaining", lease.end_ms.saturating_sub(context.step.clock_ms) / 1000)
-            .with("keys", keys.collect::<Vec<_>>())
-            .into())
+    pub(super) fn describe(&self, id: i64, context: &Context<'_>) -> Value {
+        let Some(lease) = self.0.get(&id) else { return Value::None };
+        let remaining = lease.end_ms.saturating_sub(context.step.clock_ms) / 1000;
+        Fields::default().with("ttl", lease.ttl_seconds).with("remaining", remaining).into()
+    }
+
+    /// Carries out the method `lease_keys`.
+    pub(super) fn keys(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
+        let (id, Key(after)) = (call.get("lease")?, or_default(call, "after")?);
+        self.check_rights(id, call)?;
+        let bounds = (Bound::Excluded(&after[..]), Bound::Unbounded);
+        let keys = self.0.get(&id).into_iter().flat_map(|it| it.keys.range::<[u8], _>(bounds));
+        let mut room = Room::default();
+        Ok(Value::List(keys.map_while(|key| room.key(key)).collect()))
     }
 
     /// Creates a lease. With the id 0, it chooses one. Returns the id and the time to live.

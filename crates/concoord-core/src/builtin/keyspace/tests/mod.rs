@@ -154,6 +154,24 @@ fn transaction_that_would_fail_later_changes_nothing() {
 }
 
 #[test]
+fn transaction_that_would_stall_the_replicas_is_refused() {
+    let mut harness = Harness::without_restores(Box::default());
+    for key in 0..4 {
+        put(&mut harness, &key.to_string(), &"x".repeat(1 << 20), 0);
+    }
+    let all = [("key", "".into()), ("prefix", true.into()), ("sort_by", "value".into())];
+    let run = |count| {
+        read(
+            &harness,
+            "reading_txn",
+            &[("success", vec![request("range", all.clone()); count].into())],
+        )
+    };
+    assert!(run(2).is_ok());
+    assert_eq!(run(100), Err(KeyspaceError::TooManyKeys.into()));
+}
+
+#[test]
 fn lease_ends_with_its_keys_unless_it_is_renewed() {
     let mut harness = Harness::new(Keyspace::default());
     call(&mut harness, "grant", [10.into(), 7.into()]);
