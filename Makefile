@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -12,6 +12,7 @@ help:
 	@echo 'make test-from-2.0              move a cluster under load from release 2.0 to this checkout and back'
 	@echo 'make test-from-b9b70ff          move a data folder from before release 2.0 to this checkout'
 	@echo 'make test-jobs                  10,000 jobs while workers and leaders fail, as root'
+	@echo 'make test-etcd                  compare with etcd; run Kubernetes, Patroni and the suites of its clients'
 	@echo 'make test-portable              the tests without the facilities that only Linux has'
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
@@ -52,7 +53,7 @@ test-from-2.0:
 test-from-b9b70ff:
 	@scripts/test-from-b9b70ff
 
-test-long: test-slow test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-jobs sim torture
+test-long: test-slow test-upgrade test-from-2.0 test-from-b9b70ff test-portable test-jobs test-etcd sim torture
 
 test-slow:
 	@scripts/packages
@@ -66,6 +67,9 @@ test-jobs:
 	@scripts/venv build.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/jobs_under_faults.py $(OPTIONS)
+
+test-etcd:
+	@scripts/test-etcd $(OPTIONS)
 
 test-portable:
 	@scripts/test-portable
