@@ -130,6 +130,15 @@ impl<'a> Pickle<'a> {
         if let Object::Int(int) = self.get(id) { Some(*int) } else { None }
     }
 
+    /// Returns an `int` from 0 to 2^64 - 1.
+    #[must_use]
+    pub fn unsigned(&self, id: Id) -> Option<u64> {
+        if let Object::BigInt(int) = self.get(id) {
+            return int.try_into().ok();
+        }
+        self.int(id)?.try_into().ok()
+    }
+
     /// Returns the dotted name of a class or a function.
     fn global(&self, id: Id) -> Option<String> {
         if let Object::Extension(number) = self.get(id) {

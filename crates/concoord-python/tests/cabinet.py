@@ -141,6 +141,9 @@ class Cabinet:
     def remind(self, secret):
         concoord.call_later(3600, "fill", secret, loud=True)
 
+    def remind_at(self, when):
+        concoord.call_at(when, "fill")
+
     def enter(self, _concoord_command):
         self.lock.acquire(_concoord_command)
 

@@ -41,6 +41,8 @@ def address() -> Iterator[str]:
         cabinets(name="large", session=session).grow(2000)
         cabinets(name="large", session=session).inflate()
         cabinets(name="large", session=session).remind("secret")
+        for when in 4102444800.25, 1e30:
+            cabinets(name="dated", session=session).remind_at(when)
         cabinets(name="deep", session=session).entangle(DEPTH)
         cabinets(name="wide", session=session).multiply(WIDTH)
         cabinets(name="wrapped", session=session).wrap()
@@ -163,6 +165,11 @@ def test_nothing_is_cut(lines: list[dict]) -> None:
     timer = {"due": InAnHour(), "method": "fill", "args": ["secret"], "kwargs": {"loud": True}}
     assert large["timers"] == [timer]
     assert {it["key"]: it["value"] for it in of(lines, "Map", "large")[1:]} == LARGE
+
+
+def test_timers_of_call_at_have_their_dates(lines: list[dict]) -> None:
+    dues = [it["due"] for it in of(lines, "Cabinet", "dated")[0]["timers"]]
+    assert dues == ["2100-01-01T00:00:00.250Z", "9998-12-31T23:59:59.000Z"]
 
 
 def test_cycles_and_deep_or_multiplied_values_become_references(lines: list[dict]) -> None:

@@ -9,10 +9,13 @@ use concoord::{ObjectName, Value};
 use concoord_core::saved_objects::Records;
 use concoord_json::pickle::{Id, Pickle, Tree};
 
-use super::lines::{ExportError, Lines, as_object};
+use super::lines::{ExportError, Lines, as_object, time};
 
 /// The first byte of the key of an object. Its name follows.
 const OBJECT: u8 = b'o';
+
+/// A timer of `call_at` is due at this number plus its milliseconds since 1970.
+const WALL_CLOCK: u64 = 1 << 63;
 
 /// Exports the objects of a class from its table.
 pub(super) fn of_table<'a>(
@@ -79,8 +82,10 @@ fn object(
     let state = tree.state(pickle.single(state).unwrap_or(state));
     let timers = timers.iter().map(|timer| {
         let [due, _, _, method, args, kwargs, ..] = *pickle.items(*timer) else { return None };
+        let due = pickle.unsigned(due)?;
+        let due = due.checked_sub(WALL_CLOCK).map_or_else(|| lines.time_of(due), time);
         Some(as_object(vec![
-            ("due", Some(lines.time_of(pickle.int(due)?.try_into().ok()?))),
+            ("due", Some(due)),
             ("method", Some(tree.value(method))),
             ("args", Some(tree.value(args))),
             ("kwargs", Some(tree.value(kwargs))),

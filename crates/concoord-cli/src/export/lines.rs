@@ -128,6 +128,6 @@ fn keys_of(ObjectName { class, name }: &ObjectName) -> Keys {
     vec![("class", Some(class.as_str().into())), ("name", Some(name.as_str().into()))]
 }
 
-fn time(time_ms: u64) -> Value {
+pub(super) fn time(time_ms: u64) -> Value {
     format!("{:.3}", timestamp(time_ms.min(TIME_MS_MAX))).into()
 }
