@@ -17,7 +17,7 @@ use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
 
-use crate::durations::in_seconds;
+use crate::durations::{in_seconds, warn_of_misplaced_timeout};
 use crate::exit;
 use crate::gather::Gather;
 use crate::interface::{self, InterfaceTuple};
@@ -458,7 +458,9 @@ impl Client {
         kwargs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Bytes> {
         check_client_is_allowed(method.py())?;
-        let (args, kwargs) = in_seconds(self.declaration(), method.to_str()?, args, kwargs)?;
+        let declaration = self.declaration();
+        warn_of_misplaced_timeout(declaration, method.to_str()?, args, kwargs)?;
+        let (args, kwargs) = in_seconds(declaration, method.to_str()?, args, kwargs)?;
         let name = |index| self.argument_name(method, index);
         encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, name)
     }

@@ -2,9 +2,12 @@
 //!
 //! `concoord/_duration.py` reads them. A call whose durations are numbers runs no Python code here.
 
+use std::ffi::CString;
+
 use concoord_protocol::builtin::Declaration;
+use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyEllipsis, PyFloat, PyInt, PyTuple};
+use pyo3::types::{PyDict, PyEllipsis, PyFloat, PyInt, PyString, PyTuple};
 
 /// The positional and the keyword arguments of a call.
 type Arguments<'py> = (Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
@@ -33,6 +36,37 @@ pub(crate) fn in_seconds<'py>(
         }
     }
     Ok((args, kwargs))
+}
+
+/// Warns of a text in place of the parameter `blocking` or `block`, which precedes the timeout. It
+/// counts as true, so `acquire("1s")` may wait for ever.
+pub(crate) fn warn_of_misplaced_timeout(
+    class: Option<&Declaration>,
+    method: &str,
+    args: &Bound<'_, PyTuple>,
+    kwargs: Option<&Bound<'_, PyDict>>,
+) -> PyResult<()> {
+    let Some(class) = class else { return Ok(()) };
+    let timeout = class.durations(method).find(|(_, name)| *name == "timeout");
+    let Some(position) = timeout.and_then(|(position, _)| position.checked_sub(1)) else {
+        return Ok(());
+    };
+    let parameter = class.interface().method(method).and_then(|it| it.parameters.get(position));
+    let Some(name) = parameter.map(|it| &it.name).filter(|it| it.starts_with("block")) else {
+        return Ok(());
+    };
+    let given = match kwargs {
+        _ if position < args.len() => Some(args.get_item(position)?),
+        Some(keywords) => keywords.get_item(name)?,
+        None => None,
+    };
+    if given.is_some_and(|it| it.is_instance_of::<PyString>()) {
+        let text =
+            format!("{name} must be a bool. To limit the wait, write {method}(timeout='1s')");
+        let py = args.py();
+        PyErr::warn(py, &py.get_type::<PyUserWarning>(), &CString::new(text)?, 1)?;
+    }
+    Ok(())
 }
 
 /// Returns the seconds of a duration; `None` if it needs no conversion.

@@ -136,6 +136,24 @@ def test_timeouts_of_proxies_and_limits_are_converted(running):
     limiter.close()
 
 
+def test_timeout_in_place_of_blocking_causes_a_warning(session):
+    lock, queue = proxy.Lock(session=session), proxy.Queue(session=session)
+    with pytest.warns(UserWarning, match=r"write acquire\(timeout="):
+        assert lock.acquire("1s")
+    lock.release()
+    queue.put("item")
+    with pytest.warns(UserWarning, match="^block must be a bool"):
+        assert queue.get(block="1s") == "item"
+
+
+def test_port_in_place_of_the_timeout_causes_a_warning():
+    for host in "127.0.0.1", "::1", "[::1]?dns=127.0.0.1:53":
+        with pytest.warns(UserWarning, match="write 'HOST:14001'"):
+            aio.Counter(host, 14001)
+    for arguments in ("127.0.0.1:1", 14001), ("[::1]:1", 14001), ("::1", 3600), ("::1", "14001s"):
+        aio.Counter(*arguments)
+
+
 def test_history_takes_ages_but_no_time_stamp(session):
     counter = proxy.Counter(session=session, name="aged")
     counter.increment()
