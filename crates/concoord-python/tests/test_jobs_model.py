@@ -462,6 +462,8 @@ def test_reset_that_fails_or_is_refused_keeps_the_job(objects):
     [
         {"id": ""},
         {"id": "a\tb"},
+        {"id": "a\u2028b"},
+        {"id": "\ud83d"},
         {"id": 7},
         {"key": "k" * 256},
         {"delay": float("nan")},
@@ -478,6 +480,12 @@ def test_bad_start_changes_nothing(objects, options):
     with pytest.raises((TypeError, ValueError)):
         objects.get(Jobs).start("task", **options)
     assert objects.names(Jobs) == objects.names(StoredJob) == []
+
+
+def test_ids_and_keys_may_have_any_spaces_and_emoji(objects):
+    text, jobs = "a\u3000\xa0\U0001f469\u200d\U0001f4bb", objects.get(Jobs)
+    assert jobs.start("task", id=text, key=text) == text
+    assert [it["id"] for it in jobs.find()["jobs"]] == [text]
 
 
 @pytest.mark.parametrize("name", list(POLICY))

@@ -15,6 +15,7 @@ dicts, which a later version can migrate without the classes of this one.
 from __future__ import annotations
 
 import random
+import re
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,9 @@ from concoord.exception import NoSuchJobError, TooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+NOT_IN_NAMES = r"[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]"
+"""Control characters, line breaks and surrogates. Tabs and line breaks would split the index."""
 
 Place = tuple[str, str, str, str, str | None, int]
 """Where the index has a job: state, order within that state, task, id, key, limit for the key."""
@@ -398,8 +402,11 @@ def check_name(what: str, text: object) -> None:
     if not isinstance(text, str):
         message = f"{what} must be a str, not {type(text).__name__}"
         raise TypeError(message)
-    if not text.isprintable() or not 0 < len(text.encode()) <= NAME_BYTES_MAX:
-        message = f"{what} must have 1 to {NAME_BYTES_MAX} bytes of printable text: {text!r:.300}"
+    if re.search(NOT_IN_NAMES, text) or not 0 < len(text.encode()) <= NAME_BYTES_MAX:
+        message = (
+            f"{what} must have 1 to {NAME_BYTES_MAX} bytes of UTF-8, without control characters "
+            f"and line breaks: {text!r:.300}"
+        )
         raise ValueError(message)
 
 
