@@ -61,6 +61,7 @@ FAULTS = [
     ("required argument", "without arguments", "def __init__(self, size): pass"),
 ]
 VARIANTS = [
+    ("settings", "argument", "def f(self):\n import pydantic_settings as it\n it.BaseSettings()"),
     ("found by pickle", "plain data", "def __init__(self):\n self.form = struct.Struct('i')"),
     ("proxy_for", "proxies", "def f(self, at):\n concoord.proxy_for(Shop)(at, name='b').f(at)"),
     ("asyncio proxy_for", "proxies", "def f(self, at):\n concoord.aio.proxy_for(Shop)(at)"),

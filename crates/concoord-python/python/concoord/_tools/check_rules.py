@@ -50,7 +50,8 @@ NAMES = [
     ("host", "differs between replicas", r"""input | platform\.\w+ | getpass\.\w+
         | os\.(environb?|get(envb?|p?pid|e?[ug]id|cwd|login|loadavg)|uname|cpu_count|times)
         | os\.path\.(expand\w+|abspath) | pathlib\.Path\.(home|cwd) | socket\.get(hostname|fqdn)
-        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+"""),
+        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+
+        | pydantic_settings\.BaseSettings"""),
     ("clock", "reads the clock of one host, so a repeated call may end differently",
         r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
     ("address", "returns a memory address, which differs between replicas", "id"),
