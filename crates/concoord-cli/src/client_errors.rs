@@ -1,9 +1,8 @@
 //! Converts errors of the client library to exit codes and messages.
 
 use concoord::Error;
-use concoord_json::{shortened, to_json};
+use concoord_json::{exception_line, shortened};
 use concoord_protocol::quota::is_quota_error;
-use concoord_protocol::value::{Exception, Value};
 use concoord_server::observe::escape;
 
 use super::cluster_options::UNREACHABLE_ADVICE;
@@ -22,7 +21,7 @@ impl From<Error> for Failure {
             Error::Decode(_) | Error::Closed => Exit::Failed,
         };
         let message = if let Error::Raised(exception) = &error {
-            describe(exception)
+            exception_line(exception)
         } else if exit == Exit::Unreachable {
             format!("{error}; {UNREACHABLE_ADVICE}")
         } else {
@@ -33,26 +32,11 @@ impl From<Error> for Failure {
     }
 }
 
-/// Formats an exception in one line, like the last line of a traceback in Python.
-fn describe(exception: &Exception) -> String {
-    let name = match exception.module.as_str() {
-        "builtins" => exception.name.clone(),
-        module => format!("{module}.{}", exception.name),
-    };
-    match exception.args.as_slice() {
-        [] => name,
-        [Value::Str(message)] => format!("{name}: {message}"),
-        [one] => format!("{name}: {}", to_json(one)),
-        more => {
-            let args: Vec<String> = more.iter().map(|arg| to_json(arg).to_string()).collect();
-            format!("{name}: ({})", args.join(", "))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use concoord::Exception;
 
     use super::*;
 

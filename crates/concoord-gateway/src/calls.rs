@@ -5,6 +5,8 @@ mod transaction;
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value};
+use concoord_json::convert_durations;
+use concoord_os::parse_seconds;
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::json_mark::JsonMark;
@@ -69,6 +71,8 @@ impl HttpCall {
             }
             arguments.keyword.extend(read.map(|read| (name.clone(), guess(read, name, texts))));
         }
+        convert_durations((&interface.class, method), &mut arguments, parse_seconds)
+            .map_err(|it| ProblemKind::BadRequest.with(it))?;
         if classes.converts_json(interface) {
             JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
         }

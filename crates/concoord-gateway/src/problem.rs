@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use concoord::{Error, Exception, Refusal, TransactionError, Value};
-use concoord_json::{AsJson, Integers, shortened};
+use concoord_json::{AsJson, Integers, exception_line, shortened};
 use concoord_protocol::json_mark::field_errors;
 use concoord_protocol::quota::is_quota_error;
 use hyper::StatusCode;
@@ -175,8 +175,9 @@ impl Problem {
                 let kind =
                     if is_quota_error(exception) { ProblemKind::Full } else { ProblemKind::Raised };
                 let header = retry_after(exception).map(|it| ("retry-after", it.to_string()));
+                let problem = kind.with(exception_line(exception));
                 let exception = Some(Box::new(exception.clone()));
-                return Self { exception, header, ..kind.with(error) };
+                return Self { exception, header, ..problem };
             }
             Error::Refusal(refusal) => ProblemKind::of_refusal(refusal),
             Error::Encode(_) => ProblemKind::BadRequest,

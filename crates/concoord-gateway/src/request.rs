@@ -48,6 +48,7 @@ pub(crate) fn parameters_and<const N: usize>(
             Some((_, slot @ None)) => *slot = Some(value.into_owned()),
             None if name == INTS_PARAMETER || accept(&name, &value) => {}
             _ => {
+                let names = [&names[..], &[INTS_PARAMETER]].concat();
                 let mut text =
                     format!("the parameter {name:?} is repeated, or is not one of {names:?}");
                 if head.method == Method::POST {

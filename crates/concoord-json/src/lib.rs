@@ -15,7 +15,9 @@ pub mod pickle;
 mod plain;
 
 use std::str::FromStr;
+use std::time::Duration;
 
+use concoord_protocol::builtin;
 use concoord_protocol::limits::VALUE_DEPTH_MAX;
 use concoord_protocol::state_part::PathStep;
 use concoord_protocol::value::{
@@ -91,7 +93,45 @@ pub fn parse<T: DeserializeOwned>(
     // The depth is checked above.
     parser.disable_recursion_limit();
     let parsed = T::deserialize(&mut parser).and_then(|parsed| parser.end().map(|()| parsed));
-    parsed.map_err(|error| shortened(explain(error)))
+    parsed.map_err(|error| shortened(beyond_limits(&error).unwrap_or_else(|| explain(error))))
+}
+
+/// Explains an error about JSON that is valid, but has no value here. `serde_json` has no public
+/// codes for these.
+fn beyond_limits(error: &serde_json::Error) -> Option<String> {
+    let flaw = match error.to_string().split(" at line ").next()? {
+        "number out of range" => "is beyond the range of a float, about 1.8e308",
+        "unexpected end of hex escape" | "lone leading surrogate in hex escape" => {
+            "has a lone surrogate, which is half of a character such as an emoji: send whole ones"
+        }
+        _ => return None,
+    };
+    Some(format!("the value at line {} column {} {flaw}", error.line(), error.column()))
+}
+
+/// Replaces the texts for durations in a call of a built-in class by seconds, the only form that
+/// replicas take. `read` parses such a text.
+///
+/// # Errors
+/// If a text is no duration. The message says what to write.
+pub fn convert_durations(
+    (class, method): (&str, &str),
+    arguments: &mut Arguments,
+    read: fn(&str) -> Option<Duration>,
+) -> Result<(), String> {
+    let Some(declaration) = builtin::declarations().get(class) else { return Ok(()) };
+    for (position, name) in declaration.durations(method) {
+        let named = arguments.keyword.iter_mut().find(|(it, _)| it == name).map(|(_, value)| value);
+        if let Some(value) = arguments.positional.get_mut(position).or(named)
+            && let Value::Str(text) = value
+        {
+            let advice = || {
+                format!(r#"{name} must be a number of seconds, or text such as "10s" or "1h30m""#)
+            };
+            *value = Value::Float(read(text).ok_or_else(advice)?.as_secs_f64());
+        }
+    }
+    Ok(())
 }
 
 /// Parses the path to a part of a state: a list of names and positions.
@@ -247,6 +287,7 @@ fn check_key(key: &Value) -> Result<(), String> {
 /// Returns the message for an invalid content of a kind.
 fn invalid(kind: &str, json: &Json) -> String {
     let advice = match kind {
+        "int" => r#": write only digits, in a string such as "-1000" or "0x1f""#,
         "datetime" => r#": write it as "2026-01-31T10:00:00", with or without an offset"#,
         "date" => r#": write it as "2026-01-31""#,
         "time" => r#": write it as "10:00:00""#,
@@ -261,6 +302,24 @@ fn invalid(kind: &str, json: &Json) -> String {
 fn quoted(text: &str) -> String {
     let rest = if text.chars().nth(QUOTED_CHARS_MAX).is_some() { "..." } else { "" };
     format!("{text:.QUOTED_CHARS_MAX$}{rest}")
+}
+
+/// Formats an exception in one line, like the last line of a traceback in Python.
+#[must_use]
+pub fn exception_line(exception: &Exception) -> String {
+    let name = match exception.module.as_str() {
+        "builtins" => exception.name.clone(),
+        module => format!("{module}.{}", exception.name),
+    };
+    match exception.args.as_slice() {
+        [] => name,
+        [Value::Str(message)] => format!("{name}: {message}"),
+        [one] => format!("{name}: {}", to_json(one)),
+        more => {
+            let args: Vec<String> = more.iter().map(|arg| to_json(arg).to_string()).collect();
+            format!("{name}: ({})", args.join(", "))
+        }
+    }
 }
 
 /// Cuts the middle out of a long message, which may repeat any input. Its advice is at the end.
@@ -282,9 +341,9 @@ fn integer(text: &str) -> Result<BigInt, String> {
             BigInt::parse_bytes([sign, digits].concat().as_bytes(), 16)
         }
         _ if text.len() <= DIGITS_MAX => BigInt::from_str(text).ok(),
-        _ => None,
+        _ => return Err(format!("an $int has up to {DIGITS_MAX} digits, or is hexadecimal: 0x1f")),
     };
-    parsed.ok_or_else(|| format!("an $int has up to {DIGITS_MAX} digits, or is hexadecimal: 0x1f"))
+    parsed.ok_or_else(|| invalid("int", &text.into()))
 }
 
 fn exception(json: &Json) -> Option<Exception> {

@@ -204,6 +204,31 @@ def test_durations_and_times_are_read_as_people_write_them(api: Api) -> None:
         assert api.ask("GET", f"history?name=timed&until={time}")["records"] == []
 
 
+def test_arguments_that_are_durations_take_units(api: Api, cluster: Cluster) -> None:
+    assert api.ask("POST", "call/Map/put?name=aged", {"key": 1, "value": 1, "ttl": "1h"}) is None
+    assert api.ask("POST", "call/Event/wait?name=unset", ["1ms"]) is False
+    assert api.ask("POST", "call/Event/wait?name=unset", ["soon"]) == "400 bad-request"
+    assert run(cluster, "call", "wait", '["1ms"]', "--class", "Event") == "false\n"
+
+
+def test_ready_made_classes_take_units(api: Api) -> None:
+    limit = {"key": "units", "rate": 1, "per": "1h", "timeout": "1s"}
+    assert isinstance(api.ask("POST", "call/RateLimiter/acquire", limit), float)
+    refused, _ = exchange(api, "POST", "call/RateLimiter/acquire", limit)
+    assert 3500 < int(refused.headers["Retry-After"]) <= 3600
+    _, problem = exchange(api, "POST", "call/RateLimiter/acquire", limit | {"per": "1M"})
+    assert "per: expected a number of seconds, or text" in problem["detail"]
+
+
+def test_detail_names_the_cause(api: Api) -> None:
+    for request, cause in [
+        (("POST", "call/Map/pop?name=empty", [8]), "KeyError: 8"),
+        (("POST", "transaction", [{"class": "Counter", "method": "get"}]), "not an array"),
+        (("GET", "call/Counter/get?int=safe"), '"ints"'),
+    ]:
+        assert cause in exchange(api, *request)[1]["detail"]
+
+
 LARGE = [2**53 - 1, 2**53, -(2**63), 2**64, 2.0**60, str(2**60)]
 SAFE = [LARGE[0], *({"$int": str(it)} for it in LARGE[1:4]), *LARGE[4:]]
 

@@ -48,6 +48,12 @@ ACCEPTED: list[tuple[Any, ...]] = [
         {"-7": "P0DT1H30M0S"},
     ),
     (
+        "by_int",
+        {"1": "1m30s", "2": 0.5},
+        "{1: datetime.timedelta(seconds=90), 2: datetime.timedelta(microseconds=500000)}",
+        {"1": "P0DT0H1M30S", "2": "P0DT0H0M0.5S"},
+    ),
+    (
         "by_colour",
         {"red": {"amount": 1, "note": None}},
         "{<Colour.RED: 'red'>: Item(amount=1, note=None)}",
@@ -319,6 +325,11 @@ def test_query_has_the_arguments_of_a_get(dev: Dev) -> None:
         assert connection.getresponse().headers["Cache-Control"] == "no-store"
     assert dev.ask("GET", "call/Shop/book") == "400 bad-request"
     assert dev.ask("GET", "call/Shop/unknown") == "404 not-found"
+
+
+def test_plus_of_an_offset_needs_no_escape_in_the_query(dev: Dev) -> None:
+    assert "seconds=3600" in dev.ask("GET", "call/Types/show_datetime?value=2027-01-01T10:00+01:00")
+    assert "tzinfo" not in dev.ask("GET", "call/Types/show_datetime?value=2027-01-01+10:00")
 
 
 def test_built_in_objects_have_plain_results_and_arguments_in_the_query(dev: Dev) -> None:

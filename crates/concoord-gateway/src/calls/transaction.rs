@@ -54,6 +54,10 @@ impl HttpCall {
 
 fn parse_body(text: &str) -> Result<Vec<InnerCall>, Problem> {
     let example = r#"{"calls": [{"class": "Counter", "name": "a", "method": "get"}]}"#;
+    if text.trim_start().starts_with('[') {
+        let text = format!("the body must be an object, not an array: write it as {example}");
+        return Err(ProblemKind::BadRequest.with(text));
+    }
     let body = concoord_json::parse(text, |it| format!("{it}: write a body such as {example}"));
     let Body { calls } = body.map_err(|text| ProblemKind::BadRequest.with(text))?;
     if calls.len() > TRANSACTION_CALLS_MAX {

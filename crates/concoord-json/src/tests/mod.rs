@@ -129,3 +129,18 @@ fn error_repeats_only_the_beginning_of_a_long_value() {
     let error = parse(&format!(r#"{{"$date": "{}"}}"#, "1".repeat(10_000))).unwrap_err();
     assert!(error.len() < 200 && error.ends_with(r#"write it as "2026-01-31""#), "{error}");
 }
+
+#[test]
+fn error_names_its_cause() {
+    for (text, cause) in [
+        (r#"{"$int": "5n"}"#, r#""5n" is not a valid $int: write only digits"#),
+        (r#"{"$int": "1,000"}"#, "write only digits"),
+        (r#"{"$int": 5}"#, "in a string"),
+        (r#""\ud83d""#, "lone surrogate"),
+        (r#""\ude00""#, "lone surrogate"),
+        ("1e999", "range of a float"),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert!(error.contains(cause), "{text}: {error}");
+    }
+}

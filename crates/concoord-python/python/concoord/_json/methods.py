@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import json
+import re
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,7 @@ from concoord._json.errors import MismatchError, Path, refusal
 from concoord._json.records import Field, object_schema, read_fields
 from concoord._json.results import plain
 from concoord._json.schemas import TYPES, Schema, type_of
-from concoord._json.shape import ANY, Memo, Shape
+from concoord._json.shape import ANY, Memo, Shape, with_units
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 if TYPE_CHECKING:
@@ -24,6 +25,12 @@ if TYPE_CHECKING:
 
 _BY_POSITION = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
 _BY_NAME = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
+
+_DURATIONS = {"delay", "per", "seconds", "time_limit", "timeout"}
+"""The ready-made classes annotate these as numbers, since their proxies convert the units."""
+
+_LOST_PLUS = re.compile(r"(:\d\d(?:\.\d+)?) (?=\d\d:?\d\d$)")
+"""The `+` of an offset arrives as a space, unless the client has escaped it."""
 
 
 class JsonMethod:
@@ -47,6 +54,10 @@ class JsonMethod:
             )
             for it in parameters
         }
+        if owner.__module__.startswith("concoord.object."):
+            for each in _DURATIONS.intersection(self._fields):
+                field = self._fields[each]
+                self._fields[each] = field._replace(shape=with_units(field.shape))
         self._positional = [it.name for it in parameters if it.kind in _BY_POSITION]
         self._named = {it.name: self._fields[it.name] for it in parameters if it.kind in _BY_NAME}
         kinds = {it.kind: it.name for it in parameters}
@@ -131,6 +142,8 @@ class JsonMethod:
     def _from_text(self, schema: Schema, text: str, guess: Any) -> Any:
         """Return the text if a schema allows only strings, or no JSON of this type."""
         parts = [it for it in self._definitions.alternatives(schema) if it.get("type") != "null"]
+        if all(it.get("format") in ("date-time", "time") for it in parts):
+            return _LOST_PLUS.sub(r"\1+", text)
         if all(it.get("type") == "string" or it.get("format") == "decimal" for it in parts):
             return text
         types = self._definitions.types(schema)

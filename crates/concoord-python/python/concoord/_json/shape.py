@@ -16,6 +16,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import plain_json
+from concoord._duration import to_seconds
 from concoord._json.errors import MismatchError
 from concoord._json.schemas import Schema, expected, type_of
 
@@ -101,11 +102,15 @@ def _iso(text: str) -> str:
 def _duration(text: str) -> datetime.timedelta:
     found = _DURATION.fullmatch(text[:200])
     if found is None or found.end() < len(text):
-        raise ValueError(text)
+        return _timedelta(text)
     years, weeks, days, hours, minutes, seconds = (int(it or 0) for it in found.groups()[1:7])
     microseconds = int(f"{found[8] or '':0<6.6}")
     whole = datetime.timedelta(365 * years + days, seconds, microseconds, 0, minutes, hours, weeks)
     return -whole if found[1] == "-" else whole
+
+
+def _timedelta(duration: str | float) -> datetime.timedelta:
+    return datetime.timedelta(seconds=to_seconds("", duration))
 
 
 def _decimal(value: str | float) -> decimal.Decimal:
@@ -162,9 +167,14 @@ SINGLE: dict[type, Shape] = {
         "time",
         lambda text: datetime.time.fromisoformat(_iso(text)),
     ),
-    datetime.timedelta: _text(
-        datetime.timedelta, "a duration such as P1DT2H30M", "duration", _duration
-    ),
+    datetime.timedelta: _single(
+        datetime.timedelta,
+        'a duration such as "10s", "1h30m" or "P1DT2H30M", or a number of seconds',
+        {"type": ["string", "number"], "format": "duration"},
+        string=_duration,
+        integer=_timedelta,
+        number=_timedelta,
+    )._replace(result={"type": "string", "format": "duration"}),
     uuid.UUID: _text(uuid.UUID, "a UUID", "uuid", uuid.UUID),
     decimal.Decimal: _single(
         decimal.Decimal,
@@ -175,6 +185,20 @@ SINGLE: dict[type, Shape] = {
         number=_decimal,
     )._replace(result={"type": "string", "format": "decimal"}),
 }
+
+
+def with_units(seconds: Shape) -> Shape:
+    """Return a shape for a number of seconds that may also be text such as "10s"."""
+
+    def read(value: Any, memo: Memo) -> Any:
+        try:
+            number = to_seconds("", value) if type(value) is str else value
+        except ValueError:
+            message = 'expected a number of seconds, or text such as "10s" or "1h30m"'
+            raise MismatchError(message) from None
+        return seconds.read(number, memo)
+
+    return seconds._replace(read=read, argument={"anyOf": [seconds.argument, {"type": "string"}]})
 
 
 def choice(members: Iterable[Any]) -> Shape:
