@@ -224,6 +224,9 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
     let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
     check_path(path, user)?;
     let found = file.metadata()?;
+    if found.is_dir() {
+        return Err(Problem::Folder);
+    }
     // Root administers the key files of services.
     if !user.trusts(found.uid()) && !geteuid().is_root() {
         return Err(Problem::Foreign);
@@ -389,6 +392,8 @@ impl KeyFileError {
 enum Problem {
     #[error("there is no such file: name another one, or create it with `concoord key add`")]
     Missing,
+    #[error("this is a folder: name the file with the key or the token")]
+    Folder,
     #[error("the file or its folder belongs to another user, or its mode denies this access")]
     Foreign,
     #[error(

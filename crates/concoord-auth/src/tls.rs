@@ -94,6 +94,11 @@ pub(crate) fn explain(error: &Error, expected: Option<PublicKey>) -> io::Error {
         (Error::InvalidCertificate(_), Some(id)) => format!("it can't prove that it has key {id}"),
         // rustls reports this if `ReplicaKeys` finds no key.
         (Error::General(_), None) => "the client uses a key that this replica does not have".into(),
+        (Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType), Some(_)) => {
+            let text =
+                "this is not the port of a replica: another program answers, such as a gateway";
+            return io::Error::new(io::ErrorKind::InvalidData, text);
+        }
         _ => return io::Error::new(io::ErrorKind::InvalidData, format!("TLS failed: {error}")),
     };
     io::Error::new(io::ErrorKind::PermissionDenied, text)

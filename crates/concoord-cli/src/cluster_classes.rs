@@ -1,6 +1,7 @@
 //! Reads the classes of a cluster, and resolves their short names.
 
 use concoord::{Arguments, Client, Value};
+use concoord_os::unpadded;
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
 use concoord_protocol::code::Code;
@@ -16,18 +17,27 @@ impl From<NameError> for Failure {
     }
 }
 
-/// Returns the dotted name of the class of an object. It calls `read` only for a short name that no
-/// built-in class has.
+/// Returns the dotted name of the class of an object. It calls `read` only for a name that is neither
+/// dotted nor that of a built-in class.
 pub(crate) fn dotted(
     name: &str,
     read: impl FnOnce() -> Result<Interfaces, Failure>,
 ) -> Result<String, Failure> {
+    let name = unpadded(name);
     let only_built_in = Interfaces::default();
     let resolved = only_built_in.resolve(name, Prefer::BuiltIn)?;
-    if name.is_empty() || name.contains('.') || builtin::interface(resolved).is_some() {
+    let is_dotted =
+        |name: &str| name.contains('.') && !name.contains(".py:") && !name.ends_with(".py");
+    if name.is_empty() || is_dotted(name) || builtin::interface(resolved).is_some() {
         return Ok(resolved.into());
     }
-    Ok(read()?.resolve(name, Prefer::BuiltIn)?.into())
+    let names = read()?;
+    let resolved = names.resolve(name, Prefer::BuiltIn)?;
+    if !is_dotted(resolved) {
+        // The replica would advise an upgrade, which can't add a class by such a name.
+        names.find(resolved, Prefer::BuiltIn)?;
+    }
+    Ok(resolved.into())
 }
 
 /// Returns the interfaces and the former names. Every token may read them.
@@ -53,4 +63,21 @@ fn read<T>(
     decode: fn(&Value) -> Option<T>,
 ) -> Result<T, Failure> {
     decode(&client.call(operation.method(), &Arguments::default())?).ok_or_else(unexpected_answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_that_no_upgrade_can_add_is_refused_with_the_classes() {
+        let own = vec![concoord::Interface { class: "shop.Product".into(), ..Default::default() }];
+        let names = Interfaces { own, ..Interfaces::default() };
+        let dotted = |name| dotted(name, || Ok(names.clone()));
+        assert_eq!(dotted("Product ").unwrap(), "shop.Product");
+        assert_eq!(dotted("shop.Cart").unwrap(), "shop.Cart");
+        for name in ["shop:Product", "shop.py", "shop.py:Product", "product"] {
+            assert!(dotted(name).unwrap_err().message.contains("there are Product, "), "{name}");
+        }
+    }
 }

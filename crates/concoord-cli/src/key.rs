@@ -12,6 +12,7 @@ use concoord_auth::{
 };
 use concoord_os::{Destination, unpadded};
 use concoord_protocol::address::Address;
+use concoord_protocol::builtin;
 use concoord_protocol::message::{KeyChange, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::Member;
@@ -155,6 +156,9 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
     let mut rights = Rights::default();
     for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
         for pattern in patterns {
+            if let Some(meaning) = unexpected_meaning(&pattern.to_string()) {
+                note(format!("Note: '{pattern}' {meaning}."));
+            }
             rights = rights.with(right, pattern.clone());
         }
     }
@@ -179,6 +183,25 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
         None => drop(say(token.to_text().as_str())),
     }
     Ok(())
+}
+
+/// Explains a valid pattern that probably means something else than its author thinks.
+fn unexpected_meaning(pattern: &str) -> Option<String> {
+    let (class, rest) = pattern.split_once('/').unwrap_or(("", pattern));
+    let (name, method) = rest.split_once('.').unwrap_or((rest, ""));
+    let mut built_in = builtin::class_names().filter_map(|it| it.rsplit('.').next());
+    if let Some(meant) = built_in.find(|it| *it != class && it.eq_ignore_ascii_case(class)) {
+        return Some(format!("does not match the class {meant}: case matters"));
+    }
+    if method.starts_with(|c: char| c.is_ascii_digit())
+        || name.contains('@') && method.contains(char::is_alphabetic)
+    {
+        return Some(format!("means the method {method} of {name}: write %2E for a dot in a name"));
+    }
+    let is_like_class =
+        name.starts_with(char::is_uppercase) && name.chars().all(char::is_alphanumeric);
+    (class.is_empty() && is_like_class)
+        .then(|| format!("means the objects named {name}: for the class, write '{name}/*'"))
 }
 
 /// Parses `90d` or `2030-06-01`.
@@ -339,6 +362,21 @@ mod tests {
         }
         for text in ["90", "2001-01-01", "01/06/2099", "9999999d"] {
             assert!(last_day(text).unwrap_err().contains("future date"), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_probable_mistakes_in_patterns_get_a_note() {
+        for (pattern, advice) in [
+            ("Cart/ada@example.com", "%2E"),
+            ("user.42", "%2E"),
+            ("lock/*", "class Lock"),
+            ("Product", "'Product/*'"),
+        ] {
+            assert!(unexpected_meaning(pattern).unwrap().contains(advice), "{pattern}");
+        }
+        for pattern in ["*", "hits.get", "Lock/Deploy", "shop.Cart/*", ".get", "ada@a%2Ecom.*"] {
+            assert_eq!(unexpected_meaning(pattern), None, "{pattern}");
         }
     }
 }

@@ -97,6 +97,12 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             let BackupFile { metadata, snapshot, tables, signer, classes_without_code, .. } =
                 read(file, &key_file)?;
             if signer.is_none() && !trust {
+                if options.key.is_given()
+                    && let Err(error) = KeyStore::load(&key_file)
+                {
+                    let text = format!("the signature can't be checked: {error}");
+                    return Err(Failure::new(Exit::Refused, text));
+                }
                 let text = format!(
                     "no key in {} has signed {}, and a backup can run code. If you know its \
                      origin, use --trust, or name the key file of its cluster with --key",

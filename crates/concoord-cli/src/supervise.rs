@@ -19,6 +19,8 @@
 mod reaper;
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
@@ -184,13 +186,48 @@ async fn all_ended(child: &mut Reaper) {
 fn not_run(program: &OsStr, error: &std::io::Error) -> Failure {
     let is_missing = error.kind() == std::io::ErrorKind::NotFound;
     let exit = if is_missing { Exit::NoCommand } else { Exit::NotRun };
+    if is_missing && let Some(interpreter) = interpreter_of(program) {
+        let flaw = if interpreter.ends_with('\r') {
+            "its #! line ends with a carriage return: save it with Unix line ends".into()
+        } else {
+            format!("the interpreter of its #! line does not exist: {interpreter:?}")
+        };
+        return Failure::new(exit, format!("{}: {flaw}", program.to_string_lossy()));
+    }
     let is_script = error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error());
     let hint = if is_script { "; a script must begin with a line like #!/bin/sh" } else { "" };
     Failure::new(exit, format!("{}: {error}{hint}", program.to_string_lossy()))
+}
+
+/// Returns the first word after the `#!` of the script with this path.
+fn interpreter_of(program: &OsStr) -> Option<String> {
+    let path = Some(program).filter(|it| it.as_encoded_bytes().contains(&b'/'))?;
+    let mut start = Vec::new();
+    File::open(path).ok()?.take(256).read_to_end(&mut start).ok()?;
+    let line = String::from_utf8_lossy(start.strip_prefix(b"#!")?);
+    line.trim_start().split([' ', '\t', '\n']).next().map(str::to_owned)
 }
 
 /// Returns the exit code as a shell would: 128 plus the signal if a signal ended the process.
 fn code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failed as u8)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_that_exists_is_not_called_missing() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        for (text, cause) in [
+            ("#!/bin/sh\r\necho\r\n", "carriage return"),
+            ("#! /no/python -u\n", "does not exist: \"/no/python\""),
+        ] {
+            std::fs::write(&script, text).unwrap();
+            let failure = not_run(script.path().as_os_str(), &std::io::ErrorKind::NotFound.into());
+            assert!(failure.message.contains(cause), "{}", failure.message);
+        }
+    }
 }

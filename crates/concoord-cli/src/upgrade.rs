@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord_os::unpadded;
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::RULE;
@@ -75,7 +76,8 @@ impl Options {
 }
 
 fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
-    let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
+    let names = text.split_once('=').map(|(old, new)| (unpadded(old), unpadded(new)));
+    let names = names.filter(|(old, new)| !old.is_empty() && !new.is_empty());
     names.map(|(old, new)| (old.into(), new.into())).ok_or("write it as old.Name=new.Name")
 }
 
@@ -347,5 +349,10 @@ mod tests {
             assert_eq!(failure.exit, Exit::Refused);
             assert!(failure.message.contains(reason), "{}", failure.message);
         }
+    }
+
+    #[test]
+    fn names_of_a_rename_may_have_blanks() {
+        assert_eq!(old_and_new("a.B = a.C"), Ok(("a.B".into(), "a.C".into())));
     }
 }

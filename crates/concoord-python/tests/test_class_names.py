@@ -64,6 +64,20 @@ def test_error_has_the_name_that_is_meant(folder, typed, end):
     assert str(raised.value).endswith(end.format(folder))
 
 
+def test_error_names_what_was_imported(folder):
+    (folder / "store").mkdir()
+    (folder / "wide.py").write_text(SHOP, "utf-16")
+    for name, part in [
+        ("shop.Till", f"it has Shop (imported from {folder}/shop.py)"),
+        ("store.Shop", f"{folder}/store is only a folder"),
+        ("wide.Shop", f"{folder}/wide.py is in UTF-16"),
+    ]:
+        with pytest.raises(LoadError) as raised:
+            load_class(name)
+        assert part in str(raised.value)
+    del sys.modules["store"]
+
+
 @pytest.mark.long
 def test_each_command_gives_the_same_advice(folder):
     with Cluster(1) as cluster:

@@ -135,6 +135,7 @@ def test_mistakes_change_nothing(site: Classes) -> None:
     site.host_room()
     assert "it has Cart" in site.error("upgrade", "shop.Cart", "shop.Crat")
     assert "write module.Cart" in site.error("upgrade", "Cart")
+    assert "concoord.object.stack.Stack" in site.error("upgrade", "Stack")
     assert "--delete-objects" in site.error("upgrade", "--remove", "Room", "--dry-run")
     assert "is built in" in site.error("upgrade", "--remove", "Lock")
     assert "no hosted class" in site.error("upgrade", "--rename", "chat.Rom=chat.Room")

@@ -311,6 +311,8 @@ def test_invalid_calls_change_nothing(cluster, connect):
         ({"every": 1, "cron": "* * * * *"}, "either every or cron"),
         ({"cron": "61 * * * *"}, "Bad minute"),
         ({"cron": "* * * * *", "timezone": "Berlin"}, "unknown time zone"),
+        ({"cron": "* * * * *", "timezone": "Europe"}, "unknown time zone"),
+        ({"cron": "* * * * *", "timezone": ""}, "unknown time zone"),
         ({"catch_up": False}, "give every or cron"),
         ({"every": 1, "catch_up": "last"}, "catch_up must be True, False or 'latest'"),
         ({"every": "hourly"}, "every must be a number of seconds, a timedelta, or text"),

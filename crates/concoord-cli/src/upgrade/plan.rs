@@ -9,6 +9,10 @@ use crate::exit::{Exit, Failure};
 use crate::output::note;
 use crate::replica::check_spelling;
 
+/// The hosted classes of the Python package that have no short name until a cluster has them.
+const PACKAGED: [&str; 6] =
+    ["Bank", "BinaryTree", "JobManager", "MeshMembership", "NameserverCoord", "Stack"];
+
 /// The classes that the command names.
 pub(super) struct Wanted<'a> {
     pub(super) classes: &'a [String],
@@ -146,8 +150,11 @@ impl Plan {
             check_spelling(name).map_err(|failure| refused(failure.message))?;
             // The worker explains a name that is a path, or has a colon.
             if !name.contains(['.', ':', '/']) {
-                let text =
+                let mut text =
                     format!("the cluster has no class {name}: to add it, write module.{name}");
+                if PACKAGED.contains(&name) {
+                    text += &format!(", such as concoord.object.{}.{name}", name.to_lowercase());
+                }
                 return Err(refused(text));
             }
             for list in [&mut self.hosted, &mut self.named, &mut self.added] {

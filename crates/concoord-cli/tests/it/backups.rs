@@ -152,6 +152,8 @@ fn backup_of_unknown_origin_is_restored_only_on_request() {
     let restore = ["snapshot", "restore", &file, "-a", "127.0.0.1", "-o", Counter::CLASS];
     let refused = as_other(&restore).output().unwrap();
     assert_eq!(refused.status.code(), Some(8), "{refused:?}");
+    let mistyped = as_other(&restore).args(["--key", &path("typo")]).output().unwrap();
+    assert!(String::from_utf8(mistyped.stderr).unwrap().contains("typo: there is no such file"));
     let shown = as_other(&["snapshot", "show", &file, "--json"]).output().unwrap();
     assert!(String::from_utf8(shown.stdout).unwrap().contains("\"signed_by\": null"));
 

@@ -17,6 +17,15 @@ use crate::format1;
 /// Maximum bytes of one read.
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// How the files of each compression begin.
+const COMPRESSIONS: [(&str, &[u8]); 5] = [
+    ("gzip", b"\x1f\x8b"),
+    ("bzip2", b"BZh"),
+    ("xz", b"\xfd7zXZ"),
+    ("zstd", b"\x28\xb5\x2f\xfd"),
+    ("zip", b"PK\x03\x04"),
+];
+
 /// The contents of a backup.
 #[derive(Debug)]
 pub struct BackupFile {
@@ -95,7 +104,7 @@ impl BackupFile {
         key_file: &Path,
     ) -> Result<Self, BackupFileError> {
         let bytes = opened.seek(SeekFrom::End(0))?;
-        opened.rewind()?;
+        refuse_compressed(&mut opened)?;
         if format1::is_backup(&mut opened) {
             opened.rewind()?;
             let old = format1::read(&mut opened).map_err(|error| flaw(error, bytes))?;
@@ -147,6 +156,17 @@ impl BackupFile {
     }
 }
 
+/// Fails for a compressed file. Leaves any other at its start.
+fn refuse_compressed(file: &mut impl BackupInput) -> io::Result<()> {
+    let mut start = Vec::new();
+    file.rewind()?;
+    file.by_ref().take(8).read_to_end(&mut start)?;
+    if let Some((name, _)) = COMPRESSIONS.iter().find(|(_, magic)| start.starts_with(magic)) {
+        return Err(io::Error::other(format!("it is compressed with {name}: decompress it first")));
+    }
+    file.rewind()
+}
+
 /// Describes why a backup of this size can't be read.
 fn flaw(error: SnapshotError, bytes: u64) -> BackupFileError {
     BackupFileError::Flawed(match error {
@@ -158,4 +178,15 @@ fn flaw(error: SnapshotError, bytes: u64) -> BackupFileError {
         SnapshotError::Damaged(at) => format!("it is damaged before byte {at}"),
         error @ (SnapshotError::Io(_) | SnapshotError::Newer(_)) => error.to_string(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compression_is_named() {
+        let error = BackupFile::read(io::Cursor::new(b"\x1f\x8b\x08"), Path::new("")).unwrap_err();
+        assert!(error.to_string().contains("compressed with gzip"), "{error}");
+    }
 }

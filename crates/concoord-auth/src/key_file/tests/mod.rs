@@ -244,3 +244,9 @@ fn file_that_cannot_be_created_is_reported_with_the_options_for_another() {
     let error = KeyStore::load_or_create(&path.join("keys")).unwrap_err().to_string();
     assert!(error.ends_with("with --key or CONCOORD_KEY_FILE"), "{error}");
 }
+
+#[test]
+fn folder_is_called_a_folder() {
+    let (home, _) = home();
+    assert!(read_token(home.path()).unwrap_err().to_string().contains("this is a folder"));
+}

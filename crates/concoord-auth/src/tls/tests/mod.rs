@@ -169,3 +169,13 @@ fn each_connection_needs_a_proof_of_the_key() {
     // The key was replaced.
     assert!(!connect(client, &server_config(&self::ring())).is_established());
 }
+
+#[test]
+fn answer_in_http_is_not_that_of_a_replica() {
+    let token = token(&ring());
+    let (config, name) = client_config(&token);
+    let mut client = ClientConnection::new(config, name).unwrap();
+    client.read_tls(&mut &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..]).unwrap();
+    let error = explain(&client.process_new_packets().unwrap_err(), Some(token.replicas()));
+    assert!(error.to_string().contains("not the port of a replica"), "{error}");
+}

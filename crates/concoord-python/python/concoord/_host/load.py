@@ -7,6 +7,7 @@ not installed. So in such a folder, the files of other users are ignored.
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import os
 import stat
@@ -47,10 +48,19 @@ def load_class(name: str, *, is_local: bool = True) -> type:
     found = getattr(module, class_name, None)
     if isinstance(found, type):
         return found
+    file, folders = getattr(module, "__file__", None), getattr(module, "__path__", None)
+    if is_local and folders and not file:
+        message = (
+            f"no module named '{module_name}' for {name}: {next(iter(folders))} is only a folder. "
+            "Run the command in the folder of the module"
+        )
+        raise LoadError(message)
     classes = [each.__name__ for each in vars(module).values() if _is_of(module_name, each)]
     message = f"module '{module_name}' has no class '{class_name}'"
     if classes:
         message += f"; it has {', '.join(classes)}"
+    if is_local and file:
+        message += f" (imported from {file})"
     raise LoadError(message)
 
 
@@ -139,4 +149,15 @@ def _not_found(missing: str, name: str) -> str:
 
 
 def _failed(module_name: str, error: BaseException) -> str:
+    # An error means that the module is in a package that has failed, or has no file.
+    with contextlib.suppress(KeyError, AttributeError, OSError):
+        package = module_name.rpartition(".")[0]
+        folders = sys.modules[package].__path__ if package else None
+        spec = machinery.PathFinder.find_spec(module_name, folders)
+        if spec and spec.origin and _is_utf16(Path(spec.origin).read_bytes()):
+            return f"{spec.origin} is in UTF-16, which Python can't read: save it as UTF-8"
     return f"module '{module_name}' can't be imported:\n{_traceback.user_text(error)}"
+
+
+def _is_utf16(source: bytes) -> bool:
+    return source[:2] in (b"\xff\xfe", b"\xfe\xff") or b"\0" in source[:2]

@@ -111,7 +111,7 @@ class StoredRule:
             return datetime.timezone.utc
         try:
             return zoneinfo.ZoneInfo(self.timezone)
-        except zoneinfo.ZoneInfoNotFoundError:
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, IsADirectoryError):
             message = (
                 f"unknown time zone {self.timezone!r}: write it as in 'Europe/Berlin'. If this "
                 "host has no time zone data: pip install tzdata"
