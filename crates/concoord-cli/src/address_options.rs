@@ -21,7 +21,7 @@ pub(crate) struct AddressOptions {
     #[arg(short, long, value_parser = listen_address::ip)]
     addr: Option<IpAddr>,
     /// Port of the replica [default: the first free one of 14000-15000]
-    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(short, long, value_parser = crate::parse::port)]
     port: Option<u16>,
     /// Name or IP address at which others reach the replica; it may change between starts
     /// [default: this host's entry in -b, or -a and -p]

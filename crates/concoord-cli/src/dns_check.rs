@@ -25,7 +25,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "ADDRESS", value_parser = resolver)]
     resolver: Option<SocketAddr>,
     /// Port of the name servers, also of the parent domain's
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), default_value_t = PORT)]
+    #[arg(long, value_name = "PORT", value_parser = crate::parse::port, default_value_t = PORT)]
     dns_port: u16,
     /// How long each server may take
     #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "3s")]

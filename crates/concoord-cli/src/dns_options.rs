@@ -44,7 +44,7 @@ pub(crate) struct DnsOptions {
     )]
     dns_addr: Vec<IpAddr>,
     /// Port for DNS queries [default: 53]
-    #[arg(long, value_name = "PORT", requires = "domainname", conflicts_with = "route53", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "PORT", requires = "domainname", conflicts_with = "route53", value_parser = crate::parse::port)]
     dns_port: Option<u16>,
 }
 

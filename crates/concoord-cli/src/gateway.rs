@@ -40,9 +40,9 @@ pub(crate) struct Options {
     /// The private key of the certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// A name under which clients reach the gateway or its proxy; may be repeated [default: only
-    /// IP addresses and localhost]
-    #[arg(long, value_name = "NAME")]
+    /// A name under which clients reach the gateway or its proxy, or several separated by commas;
+    /// may be repeated [default: only IP addresses and localhost]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
     /// Let the pages of this site use the gateway, such as `https://app.example.com`; may be repeated
     #[arg(long, value_name = "ORIGIN")]

@@ -68,7 +68,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::ContextValue;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use concoord_auth::contains_secret;
 use concoord_server::observe::escape;
 use exit::{EXIT_CODES, Failure};
@@ -202,7 +202,7 @@ where
         );
         return exit::Exit::Usage as u8;
     }
-    let result = match Program::try_parse_from(&arguments) {
+    let result = match read_command_line(&arguments) {
         Ok(program) => run(program, arguments.first(), python),
         Err(error) => explain(error, &arguments),
     };
@@ -210,6 +210,11 @@ where
         note(format!("concoord: {}", failure.message));
         failure.exit as u8
     })
+}
+
+fn read_command_line(arguments: &[OsString]) -> Result<Program, clap::Error> {
+    let command = parse::with_clean_values(Program::command());
+    Program::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
 /// Prints the help, or why a command line is invalid. Returns the exit code.

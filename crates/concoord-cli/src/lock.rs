@@ -22,7 +22,7 @@ use super::cluster_options::ClusterOptions;
 use super::exit::{Exit, Failure};
 use super::holders::held_by;
 use super::output::{note, text};
-use super::parse::seconds;
+use super::parse::{seconds, wait};
 use super::runtime::runtime;
 use super::signals::Signals;
 use super::supervise::Supervised;
@@ -48,8 +48,8 @@ pub(crate) struct Common {
     command: Vec<OsString>,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// How long to wait [default: for ever]
-    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    /// How long to wait; 0 tries once [default: for ever]
+    #[arg(long, value_parser = wait, value_name = "DURATION")]
     timeout: Option<Duration>,
     /// The time between SIGTERM and SIGKILL when the command is ended
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "5s")]

@@ -1,11 +1,15 @@
 //! Parses the values of options that several commands have.
 
+use std::any::TypeId;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::{
+    PathBufValueParser, PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser,
+};
 use concoord::Bootstrap;
-use concoord_os::unpadded;
+use concoord_os::{intended_path, unpadded, unquoted};
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::HISTORY_BYTES_MIN;
@@ -15,6 +19,34 @@ use super::units;
 
 /// How long a command may take to look up names.
 pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Makes a command and its subcommands clean all paths, and the value of `--boot`. Unit files and
+/// `.env` files pass quotes, `~` and carriage returns on.
+pub(crate) fn with_clean_values(command: clap::Command) -> clap::Command {
+    let path = |given: PathBuf| {
+        Some(intended_path(&given)).filter(|it| !it.as_os_str().is_empty()).ok_or("write a path")
+    };
+    command.mut_subcommands(with_clean_values).mut_args(|option| {
+        if option.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            option.value_parser(PathBufValueParser::new().try_map(path))
+        } else if option.get_id() == "boot" {
+            option.value_parser(StringValueParser::new().map(|it| unquoted(&it).to_owned()))
+        } else {
+            option
+        }
+    })
+}
+
+/// Parses a port other than 0.
+pub(crate) fn port(text: &str) -> Result<u16, &'static str> {
+    unquoted(text).parse().ok().filter(|port| *port > 0).ok_or("write a port from 1 to 65535")
+}
+
+/// Parses how long to wait for others. With 0, a command tries once.
+pub(crate) fn wait(text: &str) -> Result<Duration, &'static str> {
+    units::seconds(text)
+        .ok_or("write a duration such as 500ms, 10s or 1h30m, or a number of seconds")
+}
 
 /// Parses a duration above 0. A number without a unit is seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {

@@ -53,7 +53,7 @@ pub use self::system::{
     watch_exit,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
-pub use self::user_text::{decode_text, intended_path, unpadded, variable};
+pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};
 
 /// Maximum connections that a local socket has not accepted yet.
 const BACKLOG: i32 = 1024;

@@ -59,17 +59,20 @@ pub fn variable(name: &str) -> Option<String> {
 }
 
 /// Returns the file that a path means which no shell has seen: without padding and quotes, and with
-/// the home folder for `~/`. If a file has exactly the given path, it is that file.
+/// the home folder for `~`. If a file has exactly the given path, it is that file.
 #[must_use]
 pub fn intended_path(given: &Path) -> PathBuf {
     let Some(text) = given.to_str().filter(|_| !given.exists()).map(unquoted) else {
         return given.into();
     };
-    let in_home = text.strip_prefix("~/").and_then(|rest| Some(env::home_dir()?.join(rest)));
+    let in_home =
+        Path::new(text).strip_prefix("~").ok().and_then(|rest| Some(env::home_dir()?.join(rest)));
     in_home.unwrap_or_else(|| text.into())
 }
 
-fn unquoted(text: &str) -> &str {
+/// Removes padding, and quotes that no shell has removed.
+#[must_use]
+pub fn unquoted(text: &str) -> &str {
     let text = unpadded(text);
     let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or_else(|| inside('\'')).unwrap_or(text)

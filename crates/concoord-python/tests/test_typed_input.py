@@ -83,7 +83,7 @@ def test_list_of_addresses_may_have_empty_entries(address):
     assert run("call", "getvalue", "-b", f"{address},") == "0\n"
 
 
-@pytest.mark.parametrize("form", ["{}/", "tcp://{}", "'{}'", '["{}"]'])
+@pytest.mark.parametrize("form", ["{}/", "tcp://{}", "'{}", '["{}"]'])
 def test_text_around_an_address_is_not_taken_for_a_wrong_port(form):
     errors = run("status", "-b", form.format(NOWHERE), fails=True)
     assert "is not an address" in errors, errors

@@ -11,7 +11,7 @@ use super::*;
 
 /// Returns each option that takes a value, with a name for messages.
 fn options() -> Vec<(String, Arg)> {
-    let mut program = Program::command();
+    let mut program = parse::with_clean_values(Program::command());
     program.build();
     let (mut commands, mut options) = (vec![&program], Vec::new());
     while let Some(command) = commands.pop() {
@@ -67,7 +67,12 @@ fn each_duration_takes_units_and_a_plain_number_is_seconds() {
         }
         let fraction = has_type::<Duration>(option).then_some(0.5);
         assert_eq!([seconds("0.5"), seconds("5e-1"), seconds("500ms")], [fraction; 3], "{name}");
-        for text in ["0", "0s", "-1", "inf", "NaN", "", "1h30", "ten"] {
+        let zero = option
+            .get_help()
+            .is_some_and(|it| it.to_string().contains("0 tries once"))
+            .then_some(0.0);
+        assert_eq!([seconds("0"), seconds("0s")], [zero; 2], "{name}");
+        for text in ["-1", "inf", "NaN", "", "1h30", "ten"] {
             assert_eq!(seconds(text), None, "{name} {text}");
         }
     }
@@ -128,4 +133,32 @@ fn each_address_to_listen_on_may_be_a_name() {
             assert!(error.contains("such as"), "{name}: {error}");
         }
     }
+}
+
+#[test]
+fn each_path_port_and_bootstrap_may_have_quotes_and_padding() {
+    let mut paths = 0;
+    for (name, option) in &options() {
+        if has_type::<PathBuf>(option) {
+            paths += 1;
+            assert_eq!(value(option, "\"a b\"\r"), Some(PathBuf::from("a b")), "{name}");
+            assert_eq!(value(option, "~/a"), std::env::home_dir().map(|it| it.join("a")), "{name}");
+            assert!(parse(option, "''").is_err(), "{name}");
+        } else if option.get_long() == Some("boot") {
+            assert_eq!(value(option, "\"a:1\"\r"), Some(String::from("a:1")), "{name}");
+        } else if has_type::<u16>(option) && value_name(option) == "PORT" {
+            assert_eq!(value(option, "14000\r"), Some(14000_u16), "{name}");
+        }
+    }
+    assert!(paths > 20, "{paths}");
+    let arguments = ["concoord", "export", "-b", "'a:1'"].map(OsString::from);
+    assert!(format!("{:?}", read_command_line(&arguments).unwrap()).contains(r#"boot: "a:1""#));
+}
+
+#[cfg(feature = "gateway")]
+#[test]
+fn hosts_of_a_gateway_may_be_a_list() {
+    let matches = Program::command().get_matches_from(["concoord", "gateway", "--host", "a,b"]);
+    let hosts = matches.subcommand().unwrap().1.get_many::<String>("host").unwrap();
+    assert!(hosts.eq(["a", "b"]));
 }

@@ -33,6 +33,12 @@ use crate::observe::escape;
 /// `info,concoord_core=trace`.
 pub const FILTER_VARIABLE: &str = "CONCOORD_LOG";
 
+const FILTER_ADVICE: &str =
+    "write error, warn, info, debug or trace, or levels by target such as info,worker=debug";
+
+/// How the targets of ConCoord's own records begin.
+const TARGETS: [&str; 4] = ["audit", "concoord", "raft", "worker"];
+
 /// Maximum number of queued records: debug records of some seconds, usually a few MiB.
 const QUEUE_RECORDS_MAX: usize = 8192;
 
@@ -72,7 +78,8 @@ impl Drop for Guard {
 /// If [`FILTER_VARIABLE`] is invalid, if logging has been started before, or if the thread can't be
 /// started.
 pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Option<Guard>> {
-    let filter = filter(debug)?;
+    let (filter, unknown) =
+        filter(debug, &concoord_os::variable(FILTER_VARIABLE).unwrap_or_default())?;
     let to_terminal = fmt::layer()
         .fmt_fields(EscapedFields)
         .with_writer(io::stderr)
@@ -86,6 +93,9 @@ pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Opt
         None => (None, None),
     };
     Registry::default().with(to_terminal).with(to_logger).try_init().map_err(io::Error::other)?;
+    for word in unknown {
+        tracing::warn!("{word:?} in {FILTER_VARIABLE} is no level: {FILTER_ADVICE}");
+    }
     Ok(guard)
 }
 
@@ -101,17 +111,41 @@ impl FormatFields<'_> for EscapedFields {
     }
 }
 
-fn filter(debug: bool) -> io::Result<Targets> {
-    let Some(text) = concoord_os::variable(FILTER_VARIABLE) else {
-        let level = if debug { LevelFilter::DEBUG } else { LevelFilter::INFO };
-        return Ok(Targets::new().with_default(level));
-    };
-    // The parser would take ` debug` or an empty entry for the name of a target.
-    let text = text.replace(' ', "");
-    text.trim_matches(',').parse().map_err(|_| {
-        let hint = "write a level such as debug, or levels by target such as info,worker=debug";
-        io::Error::other(format!("{FILTER_VARIABLE}={text:?} is not a valid filter: {hint}"))
-    })
+/// Parses the value of [`FILTER_VARIABLE`]. Also returns its words that are probably wrong levels.
+fn filter(debug: bool, text: &str) -> io::Result<(Targets, Vec<String>)> {
+    let (mut filter, mut unknown) = (Targets::new(), Vec::new());
+    // `docker --env-file` keeps a comment in the value.
+    let entries = text.split('#').next().unwrap_or_default().replace(' ', "");
+    for entry in entries.split(',').filter(|entry| !entry.is_empty()) {
+        filter = match (entry.split_once('='), level(entry)) {
+            (Some((target, name)), _) => {
+                let flaw =
+                    format!("{FILTER_VARIABLE}={text:?} is not a valid filter: {FILTER_ADVICE}");
+                filter.with_target(target, level(name).ok_or_else(|| io::Error::other(flaw))?)
+            }
+            (None, Some(level)) => filter.with_default(level),
+            (None, None) => {
+                if !TARGETS.iter().any(|target| entry.starts_with(target)) {
+                    unknown.push(entry.to_owned());
+                }
+                filter.with_target(entry, LevelFilter::TRACE)
+            }
+        };
+    }
+    if filter.default_level().is_none() && (!unknown.is_empty() || filter.iter().next().is_none()) {
+        filter = filter.with_default(if debug { LevelFilter::DEBUG } else { LevelFilter::INFO });
+    }
+    Ok((filter, unknown))
+}
+
+/// Parses a level in any case, also one of Python's `logging`.
+fn level(name: &str) -> Option<LevelFilter> {
+    match name.to_ascii_lowercase().as_str() {
+        "critical" | "fatal" => Some(LevelFilter::ERROR),
+        "warning" => Some(LevelFilter::WARN),
+        "notset" => Some(LevelFilter::TRACE),
+        name => name.parse().ok(),
+    }
 }
 
 fn to_logger<S>(address: String, replica: String) -> io::Result<(impl Layer<S> + use<S>, Guard)>

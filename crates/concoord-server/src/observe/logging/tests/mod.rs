@@ -88,3 +88,20 @@ fn restarted_logger_gets_the_next_record() {
         assert_eq!(Lines::accept(&listener).next()["message"], "second");
     });
 }
+
+#[test]
+fn no_spelling_of_a_level_turns_the_log_off() {
+    for (text, default, unknown) in [
+        ("", Some(LevelFilter::INFO), 0),
+        ("WARNING", Some(LevelFilter::WARN), 0),
+        ("Critical, worker=WARNING", Some(LevelFilter::ERROR), 0),
+        ("debug # for now", Some(LevelFilter::DEBUG), 0),
+        ("verbose", Some(LevelFilter::INFO), 1),
+        ("concoord_core", None, 0),
+        ("worker=debug", None, 0),
+    ] {
+        let (filter, words) = filter(false, text).unwrap();
+        assert_eq!((filter.default_level(), words.len()), (default, unknown), "{text}");
+    }
+    assert!(filter(false, "worker=verbose").is_err());
+}
