@@ -32,7 +32,7 @@ pub(crate) enum Problem {
     MessageTooLarge,
     /// An error of a lock or an election.
     #[error("{0}")]
-    Recipe(&'static str),
+    Recipe(String),
     #[error("ConCoord does not offer this request: {0}")]
     Unimplemented(&'static str),
     #[error("{0}")]
@@ -49,6 +49,15 @@ const fn is_of_revision(error: &KeyspaceError) -> bool {
 
 impl Problem {
     pub(crate) const DENIED: Self = Self::Keyspace(KeyspaceError::PermissionDenied);
+
+    /// Returns the problem as locks and elections report it: a refusal has no code of its own there.
+    pub(crate) fn of_recipe(self) -> Self {
+        if matches!(self, Self::Keyspace(_) | Self::NoSpace) {
+            Self::Recipe(self.to_string())
+        } else {
+            self
+        }
+    }
 
     pub(crate) const fn code(&self) -> Code {
         use KeyspaceError as Keys;

@@ -85,10 +85,15 @@ impl Router {
                 (Encoding::Grpc, path.rsplit('.').next().unwrap_or(path))
             }
             Some(path) if head.method == Method::POST => {
-                let known = JSON_PATHS.iter().find(|(known, _)| *known == path);
-                (Encoding::Json, known.map_or(path, |(_, method)| method))
+                let is_etcds =
+                    ["cluster/", "maintenance/", "auth/"].iter().any(|it| path.starts_with(it));
+                match JSON_PATHS.iter().find(|(known, _)| *known == path) {
+                    Some((_, method)) => (Encoding::Json, *method),
+                    None if is_etcds => (Encoding::Json, path),
+                    None => return plain_error(StatusCode::NOT_FOUND, "there is no such request"),
+                }
             }
-            Some(_) => return plain_error(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
+            Some(_) => return plain_error(StatusCode::NOT_IMPLEMENTED, "use POST"),
             None => return self.answer_probe(path),
         };
         // Any page could make its visitor's browser send a request to a port of that host.
@@ -160,7 +165,11 @@ impl Router {
             ("Watch", "Watch") => Ok(exchange.stream(watch::watch).await),
             ("Lease", "LeaseKeepAlive") => Ok(exchange.stream(lease::keep_alive).await),
             // The future of a common request stays small.
-            (service, method) => Box::pin(self.answer_other(service, method, exchange)).await,
+            (service, method) => {
+                let answered = Box::pin(self.answer_other(service, method, exchange)).await;
+                let is_recipe = matches!(service, "Lock" | "Election");
+                answered.map_err(|problem| if is_recipe { problem.of_recipe() } else { problem })
+            }
         }
     }
 

@@ -44,8 +44,8 @@ pub(crate) async fn campaign(
     store: &Store,
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Problem> {
-    let (leader, revision) = lead(store, request, "election: session is expired").await?;
-    Ok(CampaignResponse { header: store.header(revision), leader: Some(leader) })
+    let (leader, _) = lead(store, request, "election: session is expired").await?;
+    Ok(CampaignResponse { header: store.header(leader.rev), leader: Some(leader) })
 }
 
 pub(crate) async fn proclaim(
@@ -57,7 +57,9 @@ pub(crate) async fn proclaim(
         PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..Default::default() };
     let put = RequestOp { request_put: Some(put), ..Default::default() };
     let TxnResponse { header, succeeded, .. } = run_if(store, is_candidate(leader), put).await?;
-    succeeded.then_some(HeaderResponse { header }).ok_or(Problem::Recipe("election: not leader"))
+    succeeded
+        .then_some(HeaderResponse { header })
+        .ok_or_else(|| Problem::Recipe("election: not leader".into()))
 }
 
 pub(crate) async fn resign(
@@ -74,7 +76,7 @@ pub(crate) async fn leader(
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Problem> {
     let RangeResponse { header, mut kvs, .. } = kv::range(store, candidates(&request.name)).await?;
-    let kv = kvs.pop().ok_or(Problem::Recipe("election: no leader"))?;
+    let kv = kvs.pop().ok_or_else(|| Problem::Recipe("election: no leader".into()))?;
     Ok(LeaderResponse { header, kv: Some(kv) })
 }
 
@@ -130,7 +132,7 @@ async fn lead(
         let found = kv::range(store, RangeRequest { sort_order: kv::DESCEND, ..newest }).await?;
         let revision = found.header.map_or(0, |header| header.revision);
         if !found.kvs.iter().any(|kv| kv.key == key) {
-            return Err(Problem::Recipe(expired));
+            return Err(Problem::Recipe(expired.into()));
         }
         let before = found.kvs.iter().find(|kv| kv.key != key);
         candidacy.is_waiting = before.is_some();
@@ -238,5 +240,5 @@ async fn run_if(
 }
 
 fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Problem> {
-    leader.ok_or(Problem::Recipe("\"leader\" field must be provided"))
+    leader.ok_or_else(|| Problem::Recipe("\"leader\" field must be provided".into()))
 }
