@@ -28,6 +28,7 @@ ADDRESSES = re.compile(r'(127\.0\.0\.1|10\.0\.0\.1|concoord):140[^"?]*')
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Enter a folder with the files that the pages tell the reader to save."""
+    (tmp_path / "savings.py").write_text(blocks("README.md", "python")[0])
     (tmp_path / "booking.py").write_text(blocks("docs/guide/class.md", "python")[0])
     (tmp_path / "bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
     (tmp_path / "people.py").write_text(blocks("docs/guide/models.md", "python")[0])
@@ -49,7 +50,6 @@ def run(examples: list[str], hosted: str | list[type], file: Path, *options: str
 @pytest.mark.parametrize(
     ("page", "hosted"),
     [
-        ("README.md", COUNTER),
         ("crates/README.md", COUNTER),
         ("docs/recipes/README.md", [Schedule, RateLimiter]),
     ],
@@ -63,6 +63,7 @@ def test_examples_of_a_readme_print_what_it_shows(
 @pytest.mark.parametrize(
     ("page", "hosted", "chosen"),
     [
+        ("README.md", "savings.Account", slice(1, None)),
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
         ("docs/guide/data.md", "bank.Account", slice(1)),
         ("docs/guide/events.md", "wallet.Wallet", slice(1, None)),
