@@ -15,6 +15,8 @@ DIFFERENCES = {
     "grouping": "Events are grouped into other responses. Only `fragment` splits a revision.",
     "sort_with_limit": "A sort target with a limit and no sort order sorts all keys. "
     "etcd sorts only the first limit + 1.",
+    "negative_revision": "A range at a negative revision reads the present, also in a "
+    "transaction. There, etcd may call it compacted.",
     "ties": "Keys that tie in a sort stay in key order. In etcd, only up to 12 keys do.",
     "deleted_key": "A transaction may delete all keys from one on, and then put one of them. etcd "
     "crashes if the put has `ignore_value` or `ignore_lease`, or once its revision is compacted.",
@@ -105,11 +107,13 @@ def without_ids(answer):
 
 
 def for_etcd(request):
-    """Allow for the difference `sort_with_limit`: with an order, etcd sorts all keys too."""
+    """Allow for the differences `negative_revision` and `sort_with_limit`."""
     if isinstance(request, list):
         return [for_etcd(each) for each in request]
     if not isinstance(request, dict):
         return request
+    if request.get("request_range", {}).get("revision", 0) < 0:
+        request = {"request_range": request["request_range"] | {"revision": 0}}
     if request.get("sort_target") and request.get("limit") and not request.get("sort_order"):
         return {**request, "sort_order": "ASCEND"}
     return {name: for_etcd(value) for name, value in request.items()}
