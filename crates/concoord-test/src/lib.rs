@@ -20,8 +20,10 @@ mod needs;
 mod random;
 mod reserved_port;
 pub mod responder;
+pub mod revision_checker;
 pub mod transaction;
 mod wait;
+pub mod watch_checker;
 
 pub use needs::{Need, SKIPPED_VARIABLE, lacks, venv_python};
 pub use random::Random;

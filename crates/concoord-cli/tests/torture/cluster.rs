@@ -19,6 +19,7 @@ use crate::load::Kind;
 use crate::network::{Network, address, namespace};
 
 const PORT: u16 = 14000;
+const ETCD_PORT: u16 = 2379;
 
 /// The settings of a run that all replicas share.
 #[derive(Clone, Debug)]
@@ -72,6 +73,12 @@ impl Cluster {
     /// The addresses with which a client finds the cluster.
     pub(crate) fn bootstrap(&self) -> String {
         bootstrap(1..=self.setup.replicas)
+    }
+
+    /// The URLs of etcd's API. A witness has none.
+    pub(crate) fn etcd_urls(&self) -> Vec<String> {
+        let hosts = self.others(self.setup.witness.as_slice()).into_iter();
+        hosts.map(|host| format!("http://{}:{ETCD_PORT}", address(host))).collect()
     }
 
     pub(crate) fn hosts(&self) -> Vec<u8> {
@@ -188,6 +195,10 @@ impl Setup {
             // Transactions use both cached and evicted ones.
             let cache = if self.kind.has_transactions() { "10objects" } else { "0objects" };
             command.args(["--cache", cache]);
+            if self.kind == Kind::Etcd {
+                command.args(["--etcd", &format!("{}:{ETCD_PORT}", address(host))]);
+                command.arg("--etcd-anonymous");
+            }
         }
         if self.short_timeouts && self.witness != Some(host) {
             command.args(["--dead-timeout", "2", "--session-timeout", "2"]);

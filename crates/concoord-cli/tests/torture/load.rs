@@ -44,12 +44,14 @@ pub(crate) enum Kind {
     Bank,
     /// Transactions over several lists: see [`crate::lists`].
     Lists,
+    /// Clients and watchers of etcd's API: see [`crate::etcd_load`].
+    Etcd,
     /// Readers of events: see [`crate::event_load`].
     Events,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Register,
         Self::Counter,
         Self::FetchAdd,
@@ -59,6 +61,7 @@ impl Kind {
         Self::Gateway,
         Self::Bank,
         Self::Lists,
+        Self::Etcd,
         Self::Events,
     ];
 
@@ -73,6 +76,7 @@ impl Kind {
             Self::Gateway => "gateway",
             Self::Bank => "bank",
             Self::Lists => "lists",
+            Self::Etcd => "etcd",
             Self::Events => "events",
         }
     }
@@ -88,6 +92,7 @@ impl Kind {
             Self::Holders => "concoord.object.lock.Lock",
             Self::Bank => "transactions.Account",
             Self::Lists => "transactions.List",
+            Self::Etcd => "concoord.object.keyspace.Keyspace",
             Self::Events => "objects.Feed",
         }
     }
@@ -103,7 +108,7 @@ impl Kind {
         match self {
             Self::Register | Self::FetchAdd | Self::Lock | Self::Gateway => 100,
             Self::Queue => 40,
-            Self::Counter | Self::Holders | Self::Bank | Self::Lists | Self::Events => u64::MAX,
+            _ => u64::MAX,
         }
     }
 
@@ -115,6 +120,7 @@ impl Kind {
             | Self::Holders
             | Self::Bank
             | Self::Lists
+            | Self::Etcd
             | Self::Events => Call::Read,
             Self::FetchAdd | Self::Gateway => Call::Add(0),
             Self::Queue => Call::Dequeue,
@@ -142,6 +148,7 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
         Kind::Holders => "release",
         Kind::Bank => "book",
         Kind::Lists => "fail",
+        Kind::Etcd => "compact",
         Kind::Events => "post",
     };
     for _ in 0..CALLS {
@@ -344,7 +351,7 @@ impl<'a> Caller<'a> {
             (Kind::Queue, _) => Call::Dequeue,
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
             (Kind::Lock, _) => Call::Acquire(self.owner),
-            (Kind::Holders | Kind::Bank | Kind::Lists | Kind::Events, _) => {
+            (Kind::Holders | Kind::Bank | Kind::Lists | Kind::Etcd | Kind::Events, _) => {
                 unreachable!("it has its own clients")
             }
         }

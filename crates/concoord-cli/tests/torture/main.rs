@@ -22,6 +22,8 @@
 mod backup_load;
 mod bank;
 mod cluster;
+mod etcd_client;
+mod etcd_load;
 mod event_load;
 mod faults;
 mod faulty_disk;

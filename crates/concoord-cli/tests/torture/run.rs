@@ -12,6 +12,7 @@ use concoord_test::{Random, checker};
 use crate::backup_load::Backups;
 use crate::bank::Bank;
 use crate::cluster::{Cluster, Setup};
+use crate::etcd_load::EtcdLoad;
 use crate::event_load::EventLoad;
 use crate::faults::{Fault, between};
 use crate::faulty_disk::Disk;
@@ -91,6 +92,7 @@ impl Run {
             Kind::Holders => self.hold_locks(&mut cluster, &mut random),
             Kind::Bank => self.transact::<Bank>(&mut cluster, &mut random),
             Kind::Lists => self.transact::<Lists>(&mut cluster, &mut random),
+            Kind::Etcd => self.use_etcd(&mut cluster, &mut random),
             Kind::Events => self.read_events(&mut cluster, &mut random),
             _ => self.call(&mut cluster, &mut random),
         };
@@ -135,6 +137,17 @@ impl Run {
             may_fail: self.may_fail(),
             sending: self.sending,
         });
+        load.wait_for_progress();
+        let faults = self.inject(cluster, random, &|| load.check());
+        load.wait_for_progress();
+        let figures = load.finish(faults);
+        cluster.check_agreement();
+        figures
+    }
+
+    fn use_etcd(&self, cluster: &mut Cluster, random: &mut Random) -> serde_json::Value {
+        let load =
+            EtcdLoad::start(cluster.etcd_urls(), self.seed, self.history_file(), self.may_fail());
         load.wait_for_progress();
         let faults = self.inject(cluster, random, &|| load.check());
         load.wait_for_progress();

@@ -12,3 +12,4 @@ mod checkers;
 mod corpus;
 mod event_histories;
 mod list_histories;
+mod watch_histories;
