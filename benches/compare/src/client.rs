@@ -37,7 +37,7 @@ impl Client {
                 let options = Options { timeout: Duration::from_secs(30), ..Options::default() };
                 Self::ConCoord(concoord::tokio::Client::connect(&places.join(","), options).await?)
             }
-            System::Etcd => {
+            System::Etcd | System::EtcdApi => {
                 let options = ConnectOptions::new().with_connect_timeout(CONNECT);
                 let client = etcd_client::Client::connect([first], Some(options)).await?;
                 Self::Etcd(Box::new(client.kv_client()))

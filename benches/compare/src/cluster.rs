@@ -22,6 +22,8 @@ const COUNTER: &str = "concoord.object.counter.Counter";
 pub enum System {
     /// Three replicas.
     ConCoord,
+    /// Three replicas whose clients use etcd's API.
+    EtcdApi,
     /// Three members. etcd always writes a log, so in memory it uses a memory file system.
     Etcd,
     /// One process without replicas; in memory it has no log. It is a reference for speed only.
@@ -35,12 +37,17 @@ impl System {
 
     pub const fn name(self) -> &'static str {
         match self {
-            Self::ConCoord => "ConCoord",
+            Self::ConCoord | Self::EtcdApi => "ConCoord",
             Self::Etcd => "etcd",
             Self::Redis => "Redis",
             Self::ZooKeeper => "ZooKeeper",
         }
     }
+}
+
+pub struct Programs {
+    pub concoord: PathBuf,
+    pub etcd: PathBuf,
 }
 
 /// Where the systems store their data.
@@ -66,12 +73,17 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a cluster and waits until each of its processes answers a call.
-    pub async fn start(system: System, program: &Path, place: &Place) -> Result<Self> {
+    pub async fn start(system: System, programs: &Programs, place: &Place) -> Result<Self> {
         let folder =
             tempfile::Builder::new().prefix("concoord-compare-").tempdir_in(&place.folder)?;
+        let data = place.durable.then_some(folder.path());
         let (places, processes) = match system {
-            System::ConCoord => concoord(program, place.durable.then_some(folder.path())).await?,
-            System::Etcd => etcd(folder.path())?,
+            System::ConCoord => concoord(&programs.concoord, data, &[]).await?,
+            System::EtcdApi => {
+                let places = free_ports::<3>()?.map(|port| format!("127.0.0.1:{port}"));
+                (places.to_vec(), concoord(&programs.concoord, data, &places).await?.1)
+            }
+            System::Etcd => etcd(&programs.etcd, folder.path())?,
             System::Redis => redis(folder.path(), place.durable)?,
             System::ZooKeeper => zookeeper(folder.path())?,
         };
@@ -117,7 +129,7 @@ impl Endpoints {
                 let leader = status.leader.and_then(|id| view.member(id)).context("one leads")?;
                 leader.address.to_string()
             }
-            System::Etcd => self.etcd_leader().await?,
+            System::Etcd | System::EtcdApi => self.etcd_leader().await?,
             System::Redis | System::ZooKeeper => bail!("its failover is not compared"),
         };
         self.places.iter().position(|place| *place == leader).context("the leader is known")
@@ -141,7 +153,12 @@ fn quiet(program: impl AsRef<std::ffi::OsStr>) -> Command {
     command
 }
 
-async fn concoord(program: &Path, folder: Option<&Path>) -> Result<(Vec<String>, Vec<Child>)> {
+/// The replicas serve etcd's API at the addresses in `etcd_api`, if there are any.
+async fn concoord(
+    program: &Path,
+    folder: Option<&Path>,
+    etcd_api: &[String],
+) -> Result<(Vec<String>, Vec<Child>)> {
     let (mut endpoints, mut processes): (Vec<String>, Vec<Child>) = Default::default();
     for nth in 0..3 {
         let mut command = quiet(program);
@@ -152,7 +169,10 @@ async fn concoord(program: &Path, folder: Option<&Path>) -> Result<(Vec<String>,
         if let Some(folder) = folder {
             command.arg("-w").arg("--data-dir").arg(folder.join(format!("n{nth}")));
         }
-        let mut process = command.spawn()?;
+        if let Some(address) = etcd_api.get(nth) {
+            command.args(["--etcd", address, "--etcd-anonymous"]);
+        }
+        let mut process = command.spawn().context("concoord")?;
         let stdout = process.stdout.take().context("its output is piped")?;
         let mut line = String::new();
         timeout(START, BufReader::new(stdout).read_line(&mut line)).await??;
@@ -175,7 +195,7 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
     Ok(ports)
 }
 
-fn etcd(folder: &Path) -> Result<(Vec<String>, Vec<Child>)> {
+fn etcd(program: &Path, folder: &Path) -> Result<(Vec<String>, Vec<Child>)> {
     let ports = free_ports::<6>()?;
     let (clients, peers) = ports.split_at(3);
     let url = |port: &u16| format!("http://127.0.0.1:{port}");
@@ -184,7 +204,7 @@ fn etcd(folder: &Path) -> Result<(Vec<String>, Vec<Child>)> {
     let mut processes = Vec::new();
     for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
         let data: PathBuf = folder.join(format!("n{n}"));
-        let mut command = quiet("etcd");
+        let mut command = quiet(program);
         command.arg("--data-dir").arg(data).args(["--name", &format!("n{n}")]);
         command.args(["--listen-client-urls", &url(client), "--listen-peer-urls", &url(peer)]);
         command.args(["--advertise-client-urls", &url(client)]);

@@ -2,7 +2,6 @@
 //! time the servers need for that.
 
 use std::cell::Cell;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -15,8 +14,9 @@ use tokio::time::sleep;
 use zookeeper_client::{Acls, LockPrefix};
 
 use crate::client::Client;
-use crate::cluster::{Cluster, Endpoints, Place, System};
+use crate::cluster::{Cluster, Endpoints, System};
 use crate::measure::cpu;
+use crate::options::Options;
 
 const SYSTEMS: [System; 3] = [System::ConCoord, System::Etcd, System::ZooKeeper];
 const CLIENTS: [usize; 3] = [64, 256, 1000];
@@ -24,18 +24,13 @@ const CLIENTS: [usize; 3] = [64, 256, 1000];
 /// The maximum number of clients for the other systems, which are slow enough with these.
 const OTHERS_MOST: usize = 256;
 
-const RUN: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// Longer than any run, so that the clients need not renew their leases.
 const LEASE_SECONDS: i64 = 600;
 
 /// Prints a row for each system and number of clients.
-pub fn compare(
-    runtime: &tokio::runtime::Runtime,
-    program: &Path,
-    place: &Place,
-) -> Result<serde_json::Value> {
+pub fn compare(runtime: &tokio::runtime::Runtime, options: &Options) -> Result<serde_json::Value> {
     let mut rows = Vec::new();
     println!(
         "{:12}{:>8}{:>16}{:>14}{:>14}",
@@ -46,7 +41,7 @@ pub fn compare(
             if system != System::ConCoord && clients > OTHERS_MOST {
                 continue;
             }
-            let measured = measure(system, program, place, clients);
+            let measured = measure(system, options, clients);
             let Measured { per_second, cpu_ms, entries } =
                 LocalSet::new().block_on(runtime, measured)?;
             let shown = entries.map_or("-".to_owned(), |entries| format!("{entries:.2}"));
@@ -73,13 +68,8 @@ struct Measured {
 }
 
 /// Makes each client acquire and release the lock in a loop, so that all except one wait.
-async fn measure(
-    system: System,
-    program: &Path,
-    place: &Place,
-    clients: usize,
-) -> Result<Measured> {
-    let cluster = Cluster::start(system, program, place).await?;
+async fn measure(system: System, options: &Options, clients: usize) -> Result<Measured> {
+    let cluster = Cluster::start(system, &options.programs, &options.place).await?;
     let acquired = Rc::new(Cell::new(0_u64));
     let mut running = JoinSet::new();
     for nth in 0..clients {
@@ -96,7 +86,7 @@ async fn measure(
     sleep(WARM_UP).await;
     let now = async || anyhow::Ok((acquired.get(), cpu(&cluster)?, entries(&cluster).await?));
     let (start, before) = (Instant::now(), now().await?);
-    sleep(RUN).await;
+    sleep(options.length).await;
     let (elapsed, after) = (start.elapsed(), now().await?);
     if let Some(ended) = running.try_join_next() {
         return Err(ended?.context("a client ended"));

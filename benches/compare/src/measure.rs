@@ -12,17 +12,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use hdrhistogram::Histogram;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
-use crate::cluster::{Cluster, Endpoints, Place, System};
-
-/// How long each load is measured.
-const RUN: Duration = Duration::from_secs(3);
+use crate::cluster::{Cluster, Endpoints, Place, Programs, System};
 
 /// How long the load runs before it is measured.
-const WARM_UP: Duration = Duration::from_millis(500);
+pub const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The call of a load.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,35 +39,58 @@ pub struct Load {
     pub failed: u64,
 }
 
-/// Runs clients in a closed loop: each one sends its next call after the reply. They share the
-/// connections as the tasks of one program do.
+impl Load {
+    pub fn to_json(&self) -> Value {
+        json!({
+            "per_second": self.per_second,
+            "p50_us": self.p50_us,
+            "p99_us": self.p99_us,
+            "cpu_s_per_million": self.cpu_s_per_million,
+            "failed": self.failed,
+        })
+    }
+}
+
+/// Runs clients that share the connections, as the tasks of one program do.
 pub async fn load(
     cluster: &Cluster,
     call: Call,
     clients: usize,
     connections: usize,
+    length: Duration,
 ) -> Result<Load> {
-    let latency = Rc::new(RefCell::new(histogram()?));
-    let mut running = JoinSet::new();
     let mut connected = Vec::new();
     for nth in 0..connections {
         connected.push(Client::connect(&cluster.endpoints, nth).await?);
     }
+    let caller = |mut client: Client| {
+        async move || match call {
+            Call::Increment => client.increment().await,
+            Call::Put => client.put().await,
+        }
+    };
+    closed_loop(cluster, connected.iter().cycle().take(clients).cloned().map(caller), length).await
+}
+
+/// Runs callers in a closed loop: each one sends its next call after the reply.
+pub async fn closed_loop(
+    cluster: &Cluster,
+    callers: impl Iterator<Item = impl AsyncFnMut() -> Result<()> + 'static>,
+    length: Duration,
+) -> Result<Load> {
+    let latency = Rc::new(RefCell::new(histogram()?));
+    let mut running = JoinSet::new();
     let start = Instant::now() + WARM_UP;
-    for mut client in connected.iter().cycle().take(clients).cloned() {
+    for mut call in callers {
         let latency = Rc::clone(&latency);
         running.spawn_local(async move {
             let mut failed = 0_u64;
             loop {
                 let before = Instant::now();
-                if before >= start + RUN {
+                if before >= start + length {
                     return failed;
                 }
-                let done = match call {
-                    Call::Increment => client.increment().await,
-                    Call::Put => client.put().await,
-                };
-                match done {
+                match call().await {
                     Ok(()) if before >= start => {
                         let nanos = before.elapsed().as_nanos().try_into().unwrap_or(u64::MAX);
                         latency.borrow_mut().saturating_record(nanos);
@@ -99,13 +120,18 @@ pub async fn load(
 }
 
 /// Kills the leader and returns the longest time without any reply. Six clients are calling; each
-/// one connects to the next endpoint when its own fails.
-pub async fn failover_gap(system: System, program: &Path, place: &Place) -> Result<Duration> {
-    let mut cluster = Cluster::start(system, program, place).await?;
+/// one connects to the next endpoint when a call fails, or takes longer than `limit`.
+pub async fn failover_gap(
+    system: System,
+    programs: &Programs,
+    place: &Place,
+    limit: Duration,
+) -> Result<Duration> {
+    let mut cluster = Cluster::start(system, programs, place).await?;
     let answered = Rc::new(RefCell::new(Vec::new()));
     let mut running = JoinSet::new();
     for first in 0..6 {
-        running.spawn_local(call_on(cluster.endpoints.clone(), first, Rc::clone(&answered)));
+        running.spawn_local(call_on(cluster.endpoints.clone(), first, limit, Rc::clone(&answered)));
     }
     let leader = cluster.endpoints.leader().await?;
     sleep(BEFORE_KILL).await;
@@ -126,15 +152,19 @@ pub async fn failover_gap(system: System, program: &Path, place: &Place) -> Resu
 const BEFORE_KILL: Duration = Duration::from_secs(1);
 const AFTER_KILL: Duration = Duration::from_secs(6);
 
-async fn call_on(endpoints: Endpoints, first: usize, answered: Rc<RefCell<Vec<Instant>>>) {
-    const TIMEOUT: Duration = Duration::from_secs(1);
+async fn call_on(
+    endpoints: Endpoints,
+    first: usize,
+    limit: Duration,
+    answered: Rc<RefCell<Vec<Instant>>>,
+) {
     for nth in first.. {
-        let connected = timeout(TIMEOUT, Client::connect(&endpoints, nth)).await;
+        let connected = timeout(limit, Client::connect(&endpoints, nth)).await;
         let Ok(Ok(mut client)) = connected else {
             sleep(Duration::from_millis(5)).await;
             continue;
         };
-        while matches!(timeout(TIMEOUT, client.put()).await, Ok(Ok(()))) {
+        while matches!(timeout(limit, client.put()).await, Ok(Ok(()))) {
             answered.borrow_mut().push(Instant::now());
         }
     }
