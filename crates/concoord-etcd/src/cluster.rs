@@ -1,6 +1,6 @@
 //! What the front end knows about its replica and its cluster. It asks ten times a second.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use concoord::{Arguments, Bootstrap, ObjectName, Options, Status, Value};
 use concoord_core::builtin::keyspace::CLASS;
 use concoord_protocol::call::Origin;
 use concoord_protocol::quota::{QuotaStatus, Refusing};
-use concoord_protocol::view::ReplicaId;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Member, ReplicaId};
 use concoord_server::LocalReplica;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -39,6 +40,9 @@ pub(crate) struct Cluster {
     facts: watch::Sender<Option<Rc<Facts>>>,
     /// The replica that has caught up.
     caught_up: Cell<Option<ReplicaId>>,
+    not_ready: RefCell<Problem>,
+    /// It outlasts the facts, for the requests that are still open.
+    header: RefCell<ResponseHeader>,
     is_leaderless: watch::Sender<bool>,
 }
 
@@ -56,6 +60,11 @@ impl Facts {
         self.settings.iter().filter_map(move |(name, it)| Some((name.strip_prefix(kind)?, &**it)))
     }
 
+    /// Returns the URL that a replica has stored.
+    pub(crate) fn url_of(&self, replica: &Member) -> Option<&String> {
+        self.settings.get(&format!("{URL_SETTING}{}", replica.address)).filter(|_| !replica.witness)
+    }
+
     pub(crate) fn is_above_quota(&self) -> bool {
         self.quotas.is_some_and(|quotas| quotas.refusing > Refusing::Nothing)
     }
@@ -67,8 +76,15 @@ impl Facts {
 
 impl Cluster {
     pub(crate) fn new(replica: LocalReplica, bootstrap: Bootstrap) -> Self {
-        let (facts, is_leaderless) = (watch::Sender::new(None), watch::Sender::new(false));
-        Self { replica, bootstrap, facts, caught_up: Cell::new(None), is_leaderless }
+        Self {
+            replica,
+            bootstrap,
+            facts: watch::Sender::new(None),
+            caught_up: Cell::new(None),
+            not_ready: Problem::Unavailable("the replica is starting".into()).into(),
+            header: RefCell::default(),
+            is_leaderless: watch::Sender::new(false),
+        }
     }
 
     /// Keeps the facts up to date. It never returns.
@@ -78,7 +94,7 @@ impl Cluster {
             if self.facts().is_none()
                 && let Err(problem) = self.catch_up().await
             {
-                tracing::debug!("--etcd: {problem}");
+                self.not_ready.replace(problem);
             }
             if self.refresh().await.is_ok_and(|facts| facts.status.ready) {
                 ready_at = Instant::now();
@@ -89,14 +105,24 @@ impl Cluster {
         }
     }
 
-    /// Waits until the replica has all changes so far, if it serves calls.
+    /// Waits until the replica has all changes so far. Fails if it serves no calls.
     async fn catch_up(&self) -> Result<(), Problem> {
         let (status, _) = self.replica.status().await?;
-        if status.ready {
-            self.connect("front end").await?.call("info", &Arguments::default()).await?;
-            self.caught_up.set(Some(status.replica.id));
+        if !status.ready {
+            return Err(Problem::Unavailable(status.reason));
         }
+        if status.view.is_some_and(|view| view.version < Version::V2) {
+            let advice = "all members must run ConCoord 2.1 or later: see `concoord members`";
+            return Err(Problem::Unavailable(advice.into()));
+        }
+        self.connect("front end").await?.call("info", &Arguments::default()).await?;
+        self.caught_up.set(Some(status.replica.id));
         Ok(())
+    }
+
+    /// Returns why there are no facts.
+    pub(crate) fn not_ready(&self) -> Problem {
+        self.not_ready.borrow().clone()
     }
 
     /// Reads the facts from the replica, once it has caught up.
@@ -105,10 +131,14 @@ impl Cluster {
         // A replica that discards its state gets a new id.
         if self.caught_up.get() != Some(status.replica.id) {
             self.facts.send_replace(None);
-            let reason =
-                if status.ready { "the replica is catching up".into() } else { status.reason };
-            return Err(Problem::Unavailable(reason));
+            return Err(self.not_ready());
         }
+        self.header.replace(ResponseHeader {
+            cluster_id: status.view.as_ref().map_or(0, |view| view.cluster.0),
+            member_id: status.replica.id.0,
+            revision: 0,
+            raft_term: status.term,
+        });
         let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
         let (revision, compacted) = (info.int("revision"), info.int("compacted"));
         let settings = info.take("settings").to().unwrap_or_default();
@@ -140,12 +170,7 @@ impl Cluster {
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
-        self.facts.borrow().as_ref().map(|facts| ResponseHeader {
-            cluster_id: facts.status.view.as_ref().map_or(0, |view| view.cluster.0),
-            member_id: facts.status.replica.id.0,
-            revision,
-            raft_term: facts.status.term,
-        })
+        Some(ResponseHeader { revision, ..*self.header.borrow() })
     }
 
     /// Runs a read-only method on the state of this replica, which may lag.

@@ -112,7 +112,12 @@ impl Router {
         }
         let reason = match (path, self.cluster.facts()) {
             ("/livez", _) => String::new(),
-            ("/health" | "/readyz", None) => "the replica is starting".into(),
+            ("/health" | "/readyz", None) => self.cluster.not_ready().to_string(),
+            ("/health" | "/readyz", Some(facts))
+                if facts.url_of(&facts.status.replica).is_none() =>
+            {
+                "the replica is not in the list of members yet".into()
+            }
             ("/health", Some(facts)) if facts.has_alarm() || facts.is_above_quota() => {
                 "ALARM NOSPACE".into()
             }

@@ -3,6 +3,7 @@
 //! A client gets a *proof*: the slow, salted hash of the password. The cluster stores only the salt
 //! and a hash of the proof, so readers of its state can't pose as `root`.
 
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -40,7 +41,11 @@ pub(crate) async fn setting(password: String) -> Result<String, Problem> {
 }
 
 /// Returns the proof for a password, which need not be the right one.
-pub(crate) async fn proof(facts: &Facts, password: String) -> Option<String> {
+pub(crate) async fn proof(facts: &Facts, password: String, from: IpAddr) -> Option<String> {
+    /// The attempts of each host wait for each other first, so that guesses delay no other host.
+    static HOSTS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
+    let host = crc32c::crc32c(from.to_string().as_bytes()) as usize % HOSTS.len();
+    let _turn = HOSTS.get(host)?.lock().await;
     Some(derive_proof(stored(facts)?.0.into(), password).await)
 }
 

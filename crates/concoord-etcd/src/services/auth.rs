@@ -41,7 +41,9 @@ pub(crate) async fn authenticate(
             return Err(Problem::Precondition("authentication is not enabled"));
         }
         Err(_) if name != ROOT => return Err(Problem::WrongPassword),
-        Err(_) => root_password::proof(&facts, password).await.ok_or(Problem::WrongPassword)?,
+        Err(_) => {
+            root_password::proof(&facts, password, peer.ip).await.ok_or(Problem::WrongPassword)?
+        }
     };
     match access.caller(Credential::Token(token.clone()), peer).await {
         Ok(_) => Ok(AuthenticateResponse { header: cluster.header(facts.revision), token }),

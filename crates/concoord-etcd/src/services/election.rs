@@ -56,7 +56,9 @@ pub(crate) async fn proclaim(
     let put =
         PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..Default::default() };
     let put = RequestOp { request_put: Some(put), ..Default::default() };
-    let TxnResponse { header, succeeded, .. } = run_if(store, is_candidate(leader), put).await?;
+    let txn =
+        TxnRequest { compare: vec![is_candidate(leader)], success: vec![put], failure: vec![] };
+    let TxnResponse { header, succeeded, .. } = kv::txn(store, txn).await?;
     succeeded
         .then_some(HeaderResponse { header })
         .ok_or_else(|| Problem::Recipe("election: not leader".into()))
@@ -66,9 +68,9 @@ pub(crate) async fn resign(
     store: &Store,
     request: ProclaimRequest,
 ) -> Result<HeaderResponse, Problem> {
-    Ok(HeaderResponse {
-        header: delete_if(store, is_candidate(required(request.leader)?)).await?.header,
-    })
+    let own = is_candidate(required(request.leader)?);
+    let key = own.key.clone();
+    Ok(HeaderResponse { header: delete_if(store, vec![own], key).await?.header })
 }
 
 pub(crate) async fn leader(
@@ -135,7 +137,7 @@ async fn lead(
             return Err(Problem::Recipe(expired.into()));
         }
         let before = found.kvs.iter().find(|kv| kv.key != key);
-        candidacy.is_waiting = before.is_some();
+        candidacy.waits_for(before);
         let Some(before) = before else {
             return Ok((LeaderKey { name, key, rev, lease }, revision));
         };
@@ -145,13 +147,14 @@ async fn lead(
 
 /// Deletes the key of a request that ends before it leads.
 ///
-/// The client may have repeated the request at another replica, and lead there. So each request
-/// writes the key, and deletes it only if no other has written it since.
+/// The client may have repeated the request at another replica, and lead there with the same key.
+/// So each request writes the key, and deletes it only if no other has written it since. If it has
+/// not created the key, an earlier request may lead as well, unless the key before it still exists.
 struct Candidacy {
     store: Store,
     own: KeyValue,
-    /// False if the client may know that it leads.
-    is_waiting: bool,
+    /// What must hold for the deletion; empty if there must be none.
+    conditions: Vec<Compare>,
 }
 
 impl Candidacy {
@@ -164,20 +167,34 @@ impl Candidacy {
         let mut result = kv::txn(&store, TxnRequest { success, ..Default::default() }).await?;
         let own =
             result.responses.pop().and_then(|it| it.response_range?.kvs.pop()).unwrap_or_default();
-        Ok(Self { store, is_waiting: own.version == 1, own })
+        let conditions = Vec::from_iter((own.version == 1).then(|| is_unchanged(&own)));
+        Ok(Self { store, own, conditions })
+    }
+
+    fn waits_for(&mut self, before: Option<&KeyValue>) {
+        self.conditions.clear();
+        if let Some(before) = before {
+            let (key, rev) = (before.key.clone(), before.create_revision);
+            let still_waits = is_candidate(LeaderKey { key, rev, ..Default::default() });
+            self.conditions.push(is_unchanged(&self.own));
+            self.conditions.extend((self.own.version > 1).then_some(still_waits));
+        }
     }
 }
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        if self.is_waiting {
-            let (store, KeyValue { key, mod_revision, .. }) =
-                (self.store.clone(), self.own.clone());
-            let same = Compare { target: COMPARE_CHANGE, key, mod_revision, ..Default::default() };
+        let (store, conditions) = (self.store.clone(), std::mem::take(&mut self.conditions));
+        if !conditions.is_empty() {
+            let key = std::mem::take(&mut self.own.key);
             // If this fails, the key ends with its lease.
-            spawn_local(async move { delete_if(&store, same).await });
+            spawn_local(async move { delete_if(&store, conditions, key).await });
         }
     }
+}
+
+fn is_unchanged(&KeyValue { ref key, mod_revision, .. }: &KeyValue) -> Compare {
+    Compare { target: COMPARE_CHANGE, key: key.clone(), mod_revision, ..Default::default() }
 }
 
 /// Returns the request for the oldest key of an election.
@@ -224,18 +241,13 @@ fn is_candidate(LeaderKey { key, rev, .. }: LeaderKey) -> Compare {
     Compare { target: COMPARE_CREATION, key, create_revision: rev, ..Default::default() }
 }
 
-async fn delete_if(store: &Store, compare: Compare) -> Result<TxnResponse, Problem> {
-    let delete = DeleteRangeRequest { key: compare.key.clone(), ..Default::default() };
-    run_if(store, compare, RequestOp { request_delete_range: Some(delete), ..Default::default() })
-        .await
-}
-
-async fn run_if(
+async fn delete_if(
     store: &Store,
-    compare: Compare,
-    request: RequestOp,
+    compare: Vec<Compare>,
+    key: Vec<u8>,
 ) -> Result<TxnResponse, Problem> {
-    let (compare, success) = (vec![compare], vec![request]);
+    let request_delete_range = Some(DeleteRangeRequest { key, ..Default::default() });
+    let success = vec![RequestOp { request_delete_range, ..Default::default() }];
     kv::txn(store, TxnRequest { compare, success, failure: Vec::new() }).await
 }
 

@@ -101,10 +101,10 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// Returns the name of an enum's value.
-fn choice(number: i32, names: &[&'static str], what: &str) -> Result<&'static str, Problem> {
-    let name = usize::try_from(number).ok().and_then(|index| names.get(index).copied());
-    name.ok_or_else(|| Problem::Invalid(format!("etcdserver: invalid {what} option")))
+/// Returns the meaning of an enum's value.
+fn choice<T: Copy>(number: i32, meanings: &[T], what: &str) -> Result<T, Problem> {
+    let meaning = usize::try_from(number).ok().and_then(|index| meanings.get(index).copied());
+    meaning.ok_or_else(|| Problem::Invalid(format!("etcdserver: invalid {what} option")))
 }
 
 /// Returns the arguments without the limit, which is lower for the later parts of a result.
@@ -116,7 +116,7 @@ fn range_keywords(caller: &Caller, request: &RangeRequest) -> Result<Keywords, P
         .set("keys_only", request.keys_only)
         .set("count_only", request.count_only)
         .set("sort_by", choice(request.sort_target, &targets, "sort")?)
-        .set("descending", request.sort_order == DESCEND)
+        .set("descending", choice(request.sort_order, &[false, false, true], "sort")?)
         .set("min_create_revision", request.min_create_revision)
         .set("max_create_revision", request.max_create_revision)
         .set("min_mod_revision", request.min_mod_revision)

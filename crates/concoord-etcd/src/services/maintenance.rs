@@ -9,7 +9,7 @@ use crate::api::{
     AlarmMember, AlarmRequest, AlarmResponse, Empty, HashResponse, HeaderResponse, Member,
     MemberListResponse, RangeRequest, RangeResponse, SnapshotResponse, StatusResponse,
 };
-use crate::cluster::{ALARM_SETTING, Cluster, Facts, URL_SETTING};
+use crate::cluster::{ALARM_SETTING, Cluster, Facts};
 use crate::moving::snapshot_file;
 use crate::problem::Problem;
 use crate::store::Store;
@@ -27,11 +27,10 @@ pub(crate) async fn member_list(cluster: &Cluster) -> Result<MemberListResponse,
     let facts = cluster.await_facts().await?;
     let members = facts.status.view.iter().flat_map(|view| &view.members).map(|(member, role)| {
         let name = member.address.to_string();
-        let url = facts.settings.get(&format!("{URL_SETTING}{name}")).filter(|_| !member.witness);
         Member {
             id: member.id.0,
             peer_urls: vec![format!("concoord://{name}")],
-            client_urls: url.cloned().into_iter().collect(),
+            client_urls: facts.url_of(member).cloned().into_iter().collect(),
             is_learner: *role == Role::Learner,
             name,
         }

@@ -179,6 +179,9 @@ impl Stream<'_> {
             return Ok(());
         }
         options.is_quiet = false;
+        // The events wait here while the client reads nothing.
+        let _charge =
+            self.store.caller.budget.reserve(events.iter().map(Event::encoded_len).sum())?;
         let mut bytes = 0;
         for event in events {
             let size = event.encoded_len();

@@ -101,7 +101,7 @@ pub(crate) async fn serve(
         };
         strangers
             .retain(|(peer, _)| peer.upgrade().is_some_and(|peer| peer.charge.get().is_none()));
-        if strangers.len() >= STRANGERS_MAX {
+        if strangers.len() >= STRANGERS_MAX.min(connections_max() / 2) {
             strangers.pop_front().inspect(|(_, oldest)| oldest.abort());
         }
         let peer = Rc::new(Peer {

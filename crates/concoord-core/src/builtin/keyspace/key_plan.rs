@@ -17,6 +17,9 @@ const WORK_MAX: usize = 2_000_000;
 /// How many times the keys of a sorted range count.
 const SORT_PASSES: usize = 8;
 
+/// How many times a put counts that stores the old value again. That allows 16 MiB of them.
+const COPY_WEIGHT: usize = 128;
+
 pub(super) enum Plan {
     /// A request that is no transaction.
     Single(Request),
@@ -28,12 +31,13 @@ pub(super) enum Plan {
 
 impl Plan {
     pub(super) fn of(space: &Keyspace, request: Request) -> Result<Self, KeyspaceError> {
-        let mut planner = Planner { space, work_left: None };
+        let mut planner = Planner { space, work_left: None, range_error: None };
         if let Request::Put(put) = &request {
             // etcd checks the lease first only outside of transactions.
             planner.check_lease(put)?;
         }
-        planner.plan(request)
+        let plan = planner.plan(request)?;
+        planner.range_error.map_or(Ok(plan), Err)
     }
 
     /// Runs its requests in order, and returns the result.
@@ -52,6 +56,8 @@ struct Planner<'a> {
     space: &'a Keyspace,
     /// `None` outside of a transaction.
     work_left: Option<usize>,
+    /// etcd reports it only if all puts are right.
+    range_error: Option<KeyspaceError>,
 }
 
 impl Planner<'_> {
@@ -60,9 +66,11 @@ impl Planner<'_> {
         match &request {
             Request::Range(range) => {
                 let at = match &range.rest {
-                    Some(rest) => versions.check_kept(rest.at.revision).map(|()| Some(rest.at))?,
-                    None => versions.at_revision(range.revision)?,
+                    Some(rest) => versions.check_kept(rest.at.revision).map(|()| Some(rest.at)),
+                    None => versions.at_revision(range.revision),
                 };
+                self.range_error = self.range_error.or_else(|| at.err());
+                let at = at.unwrap_or_default();
                 self.visit(&range.keys, at, if range.needs_sorting() { SORT_PASSES } else { 1 })?;
             }
             Request::Put(put) => {
@@ -71,6 +79,9 @@ impl Planner<'_> {
                     return Err(KeyspaceError::KeyNotFound);
                 }
                 self.check_lease(put)?;
+                if put.value.is_none() {
+                    self.visit(&KeyRange::new(&put.key, &[]), None, COPY_WEIGHT)?;
+                }
             }
             Request::Delete(delete) => self.visit(&delete.keys, None, 1)?,
             Request::Txn(_) => {}

@@ -26,7 +26,7 @@ errors! {
     LeaseProvided: "lease is provided",
     TooLarge: "request is too large",
     TooManyOperations: "too many operations in txn request",
-    TooManyKeys: "the ranges of the txn request contain too many keys",
+    TooManyKeys: "txn request touches too much data",
     DuplicateKey: "duplicate key given in txn request",
     LeaseNotFound: "requested lease not found",
     LeaseExists: "lease already exists",

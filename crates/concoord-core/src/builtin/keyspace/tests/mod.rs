@@ -169,6 +169,16 @@ fn transaction_that_would_stall_the_replicas_is_refused() {
     };
     assert!(run(2).is_ok());
     assert_eq!(run(100), Err(KeyspaceError::TooManyKeys.into()));
+    let copy =
+        |key: u32| request("put", [("key", key.to_string().into()), ("keep_value", true.into())]);
+    for key in 4..20 {
+        put(&mut harness, &key.to_string(), &"x".repeat(1 << 20), 0);
+    }
+    let arguments = vec![Value::None, (0..20).map(copy).collect::<Vec<_>>().into()];
+    assert_eq!(
+        harness.raises(caller(1), "txn", arguments).1,
+        KeyspaceError::TooManyKeys.to_string()
+    );
 }
 
 #[test]
