@@ -55,6 +55,7 @@ fn read<T>(
     })
 }
 
+/// Omits the words "I/O error", which the library puts before an error of the system.
 fn reason(error: &pem::Error) -> String {
-    if let pem::Error::Io(error) = error { error.to_string() } else { error.to_string() }
+    if let pem::Error::Io(cause) = error { cause.to_string() } else { error.to_string() }
 }

@@ -200,8 +200,10 @@ fn unexpected_meaning(pattern: &str) -> Option<String> {
     }
     let is_like_class =
         name.starts_with(char::is_uppercase) && name.chars().all(char::is_alphanumeric);
-    (class.is_empty() && is_like_class)
-        .then(|| format!("means the objects named {name}: for the class, write '{name}/*'"))
+    (class.is_empty() && is_like_class).then(|| {
+        let meant = rest.replacen(name, &format!("{name}/*"), 1);
+        format!("means the objects named {name}: for the class, write '{meant}'")
+    })
 }
 
 /// Parses `90d` or `2030-06-01`.

@@ -45,9 +45,11 @@ fn acquire_timeout_runs_no_command_and_exits_with_11() {
     let (_replica, replicas) = start_one(&host);
     let mut first = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
     first.token();
-    let late = run(&replicas, &["lock", "codes", "--timeout", "0.1", "--", "echo", "run"]);
-    assert_eq!(late.status.code(), Some(11), "{late:?}");
-    assert!(late.stdout.is_empty(), "{late:?}");
+    for timeout in ["0.1", "0"] {
+        let late = run(&replicas, &["lock", "codes", "--timeout", timeout, "--", "echo", "run"]);
+        assert_eq!(late.status.code(), Some(11), "{late:?}");
+        assert!(late.stdout.is_empty(), "{late:?}");
+    }
 
     let waiting = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
     wait_until_parked(&replicas, LOCK, "codes", 1);
@@ -56,6 +58,7 @@ fn acquire_timeout_runs_no_command_and_exits_with_11() {
     assert_eq!(waiting.wait_for_exit(), 130);
     wait_until_parked(&replicas, LOCK, "codes", 0);
     assert_eq!(first.end_input(), 0);
+    assert_eq!(code(&replicas, &["--timeout", "0"], &["true"]), Some(0));
 }
 
 #[test]

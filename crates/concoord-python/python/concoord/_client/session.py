@@ -162,8 +162,8 @@ class Session:
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:
     """Check the first two arguments of a proxy or a session. Return them as `Client` takes them."""
     check_type("bootstrap", bootstrap, str, "a str such as '10.0.0.1:14000,10.0.0.2:14000'")
-    # Whole minutes, such as 3600, are more likely a timeout.
-    is_like_port = type(timeout) is int and timeout in range(1024, 65536) and timeout % 60
+    # These are the default ports. Four hours are more likely a timeout.
+    is_like_port = type(timeout) is int and timeout in range(14000, 15000) and timeout != 14400
     if is_like_port and not re.search(r"(^[^:?]*|\]):\d", bootstrap):
         message = (
             f"{timeout} is taken as the timeout in seconds. For a port, write 'HOST:{timeout}'; "
