@@ -53,12 +53,15 @@ pub enum Anomaly {
 /// An anomaly, the number of the watcher, and the revision. A wrong reply has the number of its call.
 pub type Finding = (Anomaly, usize, i64);
 
+/// The first anomaly of one watcher, and its revision.
+type Checked = Result<(), (Anomaly, i64)>;
+
 /// Checks the watchers. Each must have reached the last revision that a reply has.
 ///
 /// # Errors
 /// The first anomaly.
 pub fn check_watches(calls: &[KeyCall], watchings: &[Watching]) -> Result<(), Finding> {
-    let each = |check: &dyn Fn(&Watching) -> Result<(), (Anomaly, i64)>| {
+    let each = |check: &dyn Fn(&Watching) -> Checked| {
         watchings.iter().enumerate().try_for_each(|(nth, watching)| {
             check(watching).map_err(|(anomaly, revision)| (anomaly, nth, revision))
         })
