@@ -70,8 +70,10 @@ def test_examples_of_a_readme_print_what_it_shows(
         ("docs/guide/leases.md", ["editing.Lease", "editing.Page"], slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
         ("docs/guide/models.md", "people.People", slice(1, None)),
-        ("docs/guide/test.md", COUNTER, slice(0, None, 2)),
+        ("docs/guide/test.md", COUNTER, slice(2)),
+        ("docs/guide/test.md", COUNTER, slice(3, None)),
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
+        ("docs/recipes/job-once-a-night.md", COUNTER, slice(2, None)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
         # The first example watches forever.
         ("docs/reference/python.md", COUNTER, slice(1, None)),
@@ -140,7 +142,7 @@ def test_guide_to_a_service_shows_the_code_of_its_example() -> None:
 
 
 def test_tests_of_the_guide_pass(folder: Path) -> None:
-    (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
+    (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[2])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
 
 
