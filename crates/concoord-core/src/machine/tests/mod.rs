@@ -14,12 +14,13 @@ mod undone_calls;
 
 use std::time::Duration;
 
-use concoord_protocol::call::{ConnectionId, Guard, ObjectName, Origin};
+use concoord_protocol::call::{Access, Call, ConnectionId, Guard, ObjectName, Origin};
 use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::fingerprint::Fingerprint;
-use concoord_protocol::interface::Method;
+use concoord_protocol::interface::{INIT, Method};
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::limits::OBJECTS_MAX;
+use concoord_protocol::message::HostedCall;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::view::{Cause, ClusterId, Member, ReplicaId};
