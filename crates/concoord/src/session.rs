@@ -65,6 +65,7 @@
 mod answers;
 mod calls;
 mod creation;
+mod dialing;
 mod ledger;
 mod link;
 mod polls;
