@@ -3,7 +3,8 @@
 
 use ::tokio::sync::oneshot;
 
-use super::{Client, Command};
+use super::Client;
+use super::async_driver::Command;
 use crate::resource::{LedgerHandle, Target, resources};
 use crate::session::Ticket;
 use crate::{AcquireOptions, Acquisition, Arguments, Error, ResourceKind, Value};
