@@ -10,8 +10,8 @@ use super::cluster_options::ClusterOptions;
 use super::dns_check;
 use super::dns_options::{DNS_TTL, ttl};
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::member_statuses::{first, reason};
 use super::output::say;
-use super::status::{first, reason};
 
 /// How long each replica may take to send its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,9 +10,9 @@ use concoord_protocol::view::View;
 use super::admin;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::member_statuses::{first, reason};
 use super::output::{note, say};
 use super::parse::{addresses, seconds};
-use super::status::{first, reason};
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -26,7 +26,7 @@ use serde_json::json;
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say, say_result};
-use super::{admin, status, units};
+use super::{admin, member_statuses, units};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -309,13 +309,13 @@ fn members(cluster: &ClusterOptions) -> Result<Vec<(Address, String)>, Failure> 
     let boot = with_key(&cluster.bootstrap(), &cluster.credentials()?.path());
     // A replica without contact to a leader may not know all members. Wait for an election to end.
     let deadline = Instant::now() + TIMEOUT;
-    let mut first = status::first(&boot, TIMEOUT)?;
+    let mut first = member_statuses::first(&boot, TIMEOUT)?;
     while !first.ready && Instant::now() < deadline {
         sleep(Duration::from_millis(100));
-        first = status::first(&boot, TIMEOUT)?;
+        first = member_statuses::first(&boot, TIMEOUT)?;
     }
     let Some(view) = first.view.as_ref().filter(|_| first.ready) else {
-        return Err(Failure::new(Exit::NotReady, status::reason(&first)));
+        return Err(Failure::new(Exit::NotReady, member_statuses::reason(&first)));
     };
     let mut members = Vec::new();
     for (Member { address, .. }, _) in &view.members {

@@ -39,6 +39,7 @@ mod listen_address;
 mod lock;
 mod locks;
 mod logger;
+mod member_statuses;
 mod members;
 mod object;
 mod objects;

@@ -11,11 +11,10 @@ use serde_json::json;
 use super::admin;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Failure};
+use super::member_statuses::{Answered, first, show_cluster};
 use super::output::{note, say_result, table};
 use super::parse::{LOOK_UP_TIMEOUT, addresses, seconds};
-use super::status::{
-    Answered, first, leader, recently_removed, role, show_cluster, title, to_json, when_and_why,
-};
+use super::status::{leader, recently_removed, role, title, to_json, when_and_why};
 
 /// How long each replica may take to send its status for the list.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,10 +11,10 @@ use super::cluster_options::ClusterOptions;
 use super::dns::status_with_addresses;
 use super::dns_options::{DNS_TTL, ttl};
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::member_statuses::reason;
 use super::output::{note, say, say_json};
 use super::parse::seconds;
 use super::runtime::runtime;
-use super::status::reason;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {

@@ -1,24 +1,21 @@
 //! `concoord status`: shows the status of each member of a cluster.
 
-use std::thread;
 use std::time::Duration;
 
-use concoord::{Attempts, Error, Status, status_of};
+use concoord::Status;
 use concoord_protocol::address::Address;
-use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
-use super::cluster_options::{ClusterOptions, UNREACHABLE_ADVICE, with_address};
+use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::history_status;
+use super::member_statuses::{Answered, able_member, show_cluster};
 use super::output::{grouped, say_result, table};
-use super::parse::{addresses, seconds};
+use super::parse::seconds;
 use super::quota;
-use super::replica_connection::ReplicaConnection;
 use super::time_text::{ago, in_words, utc};
 
 /// Maximum number of classes in the first line.
@@ -126,49 +123,6 @@ pub(crate) fn when_and_why(removed: &Removed) -> String {
     format!("{}: {}", ago(removed.at_ms), removed.reason)
 }
 
-/// Requests the status of each member of the cluster that `boot` names, and passes the [`class_names`]
-/// and the answers to `show`. Fails if no member is ready for calls.
-pub(crate) fn show_cluster(
-    boot: &str,
-    timeout: Duration,
-    show: impl FnOnce(&View, Option<&[String]>, &[Answered<'_>]),
-) -> Result<(), Failure> {
-    // Any member knows the others, even if it is not ready itself.
-    let first = first(boot, timeout)?;
-    let Some(view) = first.view.clone() else {
-        return Err(Failure::new(Exit::NotReady, reason(&first)));
-    };
-    let answers = ask_all(boot, &view, timeout);
-    show(&view, class_names(boot, &answers, timeout).as_deref(), &answers);
-    for (member, _, answer) in &answers {
-        // A witness may be ready, too, but it serves no calls.
-        if !member.witness && answer.as_ref().is_ok_and(|status| status.ready) {
-            return Ok(());
-        }
-    }
-    Err(Failure::new(Exit::NotReady, reason(&first)))
-}
-
-/// Asks a member for the classes that are not built in. It opens no session, so that looking at a
-/// cluster writes nothing. Returns `None` if no member is ready that knows the request.
-fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Option<Vec<String>> {
-    let mut connection = ReplicaConnection::open(&able_member(boot, answers)?, timeout).ok()?;
-    connection.send(&Request::ClassNames).ok()?;
-    loop {
-        if let Answer::ClassNames(names) = connection.receive(timeout).ok()? {
-            return Some(names);
-        }
-    }
-}
-
-/// Returns the bootstrap of a ready member that knows the requests of version 2.
-fn able_member(boot: &str, answers: &[Answered<'_>]) -> Option<String> {
-    let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
-    let able = statuses
-        .filter(|it| it.ready && !it.replica.witness && it.replica.versions.max >= Version::V2);
-    Some(with_address(boot, &able.max_by_key(|status| status.applied)?.replica.address))
-}
-
 /// Names the default class, unless it was removed, and the first of the others.
 fn classes_in_words(default: &str, own: &[String]) -> String {
     let others = own.iter().map(String::as_str).filter(|class| *class != default);
@@ -179,61 +133,6 @@ fn classes_in_words(default: &str, own: &[String]) -> String {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
-}
-
-/// Returns why a replica is not ready.
-pub(crate) fn reason(status: &Status) -> String {
-    let reason = if status.reason.is_empty() { "not ready" } else { &status.reason };
-    format!("{}: {reason}", status.replica.address)
-}
-
-/// A member with its status, or why there is none.
-pub(crate) type Answered<'a> = (&'a Member, Role, Result<Status, String>);
-
-/// Returns the status of the first replica in the list that answers.
-pub(crate) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
-    let mut failures = Vec::new();
-    let mut denial = None;
-    for address in addresses(boot, timeout)? {
-        match status_of(&with_address(boot, &address), timeout) {
-            Ok(status) => return Ok(status),
-            Err(error @ Error::Denied(_)) => denial = Some(error),
-            Err(error) => failures.push(format!("{address}: {}", why(&error))),
-        }
-    }
-    if let Some(denial) = denial {
-        return Err(denial.into());
-    }
-    let message = format!("no replica answers ({}); {UNREACHABLE_ADVICE}", failures.join("; "));
-    Err(Failure::new(Exit::Unreachable, message))
-}
-
-/// Returns why one replica did not answer.
-fn why(error: &Error) -> String {
-    if let Error::Unreachable { attempts: Attempts(attempts), .. } = error
-        && !attempts.is_empty()
-    {
-        return attempts.iter().map(|(_, why)| &**why).collect::<Vec<_>>().join("; ");
-    }
-    error.to_string()
-}
-
-/// Requests the status of all members in parallel, so that this takes only one timeout.
-fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a>> {
-    thread::scope(|scope| {
-        let mut requests = Vec::new();
-        for (member, role) in &view.members {
-            let request =
-                scope.spawn(move || status_of(&with_address(boot, &member.address), timeout));
-            requests.push((member, *role, request));
-        }
-        let mut answers = Vec::new();
-        for (member, role, request) in requests {
-            let answer = request.join().expect("the request does not panic");
-            answers.push((member, role, answer.map_err(|error| why(&error))));
-        }
-        answers
-    })
 }
 
 pub(crate) fn role(member: &Member, role: Role, leader: Option<&Address>) -> &'static str {
@@ -571,16 +470,6 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let json = to_json(&view, None, &answers);
         assert_eq!(json["members"][0]["role"], "witness");
         assert_eq!(json["members"][0]["digest"], Json::Null);
-    }
-
-    #[test]
-    fn silent_replica_costs_one_timeout() {
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let place = silent.local_addr().unwrap().to_string();
-        let failure = first(&place, Duration::from_millis(100)).unwrap_err();
-        assert_eq!(failure.exit, Exit::Unreachable);
-        assert!(failure.message.contains(&place), "{}", failure.message);
-        assert!(failure.message.contains("`concoord dev`"), "{}", failure.message);
     }
 
     #[test]
