@@ -1,5 +1,4 @@
-//! The client of a proxy. It converts values, releases the interpreter during calls, and raises
-//! exceptions.
+//! The client of a proxy. It converts values, and releases the interpreter during calls.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -7,24 +6,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{
-    CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall, Refusal,
+    CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
     SessionHealth, SessionState,
 };
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
-use concoord_protocol::transaction::{argument, check_call, failed_call};
+use concoord_protocol::transaction::{argument, check_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
 
 use crate::durations::{in_seconds, warn_of_misplaced_timeout};
+use crate::exceptions::to_exception;
 use crate::exit;
 use crate::gather::Gather;
 use crate::interface::{self, InterfaceTuple};
 use crate::native_method;
 use crate::sent_calls::SentCalls;
 use crate::transaction;
-use crate::value::{Decoder, Receiver, encode_arguments, to_python};
+use crate::value::{Receiver, encode_arguments, to_python};
 use crate::worker::check_client_is_allowed;
 
 /// A call's method, arguments and keyword arguments.
@@ -564,45 +564,5 @@ pub(crate) fn interruptible<T: Send>(
     match raised {
         Some(error) => Err(error),
         None => result.map_err(|error| to_exception(py, &error)),
-    }
-}
-
-pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
-    let name = match error {
-        Error::Raised(exception) => {
-            let Some((position, inner)) = failed_call(exception) else {
-                return Decoder::Lenient.raise(py, exception);
-            };
-            // The inner exception must get its traceback, as if it had come alone.
-            let inner = Decoder::Lenient.raise(py, inner).into_value(py);
-            let module = py.import("concoord.exception");
-            let failure = module.and_then(|it| it.call_method1("FailedCall", (position, inner)));
-            return failure.map_or_else(|error| error, PyErr::from_value);
-        }
-        Error::Encode(error) => return PyValueError::new_err(error.to_string()),
-        Error::Bootstrap(_) => "BootstrapError",
-        Error::Unreachable { .. } => "UnreachableError",
-        Error::Lost { .. } => "LockLost",
-        Error::TimedOut { .. } | Error::Interrupted => "CallTimeoutError",
-        Error::SessionExpired | Error::Refusal(Refusal::SessionExpired) => "SessionExpiredError",
-        Error::Refusal(Refusal::NoSuchMethod { .. }) => "NoSuchMethodError",
-        Error::Refusal(Refusal::Fenced { .. }) => "FenceError",
-        Error::Refusal(Refusal::Cancelled) => "CallCancelledError",
-        Error::Refusal(Refusal::ObjectCrashed) => "ObjectCrashedError",
-        Error::Refusal(Refusal::TooLarge { .. }) | Error::TooLarge { .. } => "TooLargeError",
-        Error::Refusal(Refusal::Denied(_)) | Error::Denied(_) => "AccessDeniedError",
-        Error::Refusal(_) | Error::Refused(_) => "RefusedError",
-        Error::Decode(_) => "ConcoordError",
-        Error::Closed => "ClosedError",
-    };
-    let class = py.import("concoord.exception").and_then(|module| module.getattr(name));
-    match class.and_then(|class| Ok(class.cast_into::<PyType>()?)) {
-        Ok(class) => {
-            if let Error::Lost { why, .. } = error {
-                return PyErr::from_type(class, (error.to_string(), native_method::name(*why)));
-            }
-            PyErr::from_type(class, (error.to_string(),))
-        }
-        Err(error) => error,
     }
 }

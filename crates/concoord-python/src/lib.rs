@@ -12,6 +12,7 @@
 mod cli;
 mod client;
 mod durations;
+mod exceptions;
 mod exit;
 mod format1;
 mod gather;

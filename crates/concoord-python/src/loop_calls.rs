@@ -35,7 +35,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 use pyo3::{PyTraverseError, PyVisit};
 
-use crate::client::{Client, to_exception};
+use crate::client::Client;
+use crate::exceptions::to_exception;
 use crate::exit;
 use crate::gather::Inbox;
 use crate::value::to_python;

@@ -24,7 +24,6 @@
 //! While Python code runs, this module and the client hold no mutex. So handlers, finalizers and
 //! callbacks may use all of it.
 
-use concoord::Loss;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyList, PyString, PyTuple};
@@ -172,17 +171,6 @@ fn exit<'py>(
         return Ok(py.None().into_bound(py));
     }
     Err(error)
-}
-
-/// The value of `LockLost.reason`.
-pub(crate) const fn name(loss: Loss) -> &'static str {
-    match loss {
-        Loss::SessionEnded => "session ended",
-        Loss::Released => "released",
-        Loss::GivenUp => "given up",
-        Loss::ReleaseUnanswered => "release unanswered",
-        Loss::Forked => "forked",
-    }
 }
 
 /// Whether a call that acquires succeeded: it then returned a token.

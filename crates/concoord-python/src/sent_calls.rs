@@ -14,7 +14,7 @@ use std::sync::Arc;
 use concoord::{Client, Completion, Error, PreparedCall, StartedCall};
 use pyo3::prelude::*;
 
-use crate::client::to_exception;
+use crate::exceptions::to_exception;
 use crate::gather::Inbox;
 use crate::value::to_python;
 
