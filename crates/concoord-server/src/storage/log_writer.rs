@@ -11,8 +11,9 @@ use concoord_core::format::wal::{Next, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::data_folder::{DataFolder, Identity};
+use super::data_folder::DataFolder;
 use super::file_io::{Buffer, Segment};
+use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
 };

@@ -10,8 +10,9 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use concoord_sqlite::Sqlite;
 use concoord_store::{Store, StoreError};
 
-use super::data_folder::{Content, DataFolder, Identity, delete_history};
+use super::data_folder::{Content, DataFolder, delete_history};
 use super::file_io::{Buffer, Kind, Segment, delete, read_segment, sync_folder};
+use super::identity_file::Identity;
 use super::storage_error::StorageError;
 
 /// The state of a data folder after recovery.

@@ -14,9 +14,10 @@ use concoord_store::{Store, StoreError};
 use rustix::io::Errno;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::data_folder::{DataFolder, FolderOwner};
+use super::data_folder::DataFolder;
 use super::discard::delete_discarded;
 use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, write_whole};
+use super::identity_file::FolderOwner;
 use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
 use super::segment_allocator::RETRY;
 use super::store_thread::commit;
