@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-etcd compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture soak bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-etcd compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -17,6 +17,7 @@ help:
 	@echo 'make site                       test the examples of the pages, and build the site into target/site'
 	@echo 'make sim                        10,000 simulated clusters of each kind (SIM_SEEDS=n sets the number)'
 	@echo 'make torture                    real replicas under every fault, as root, an hour'
+	@echo 'make soak                       an hour of mixed load with a kill each minute: nothing is lost, nothing grows'
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
@@ -87,6 +88,11 @@ torture:
 	@scripts/packages
 	@scripts/torture
 	@scripts/torture --durable
+
+soak:
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/soak.py $(OPTIONS)
 
 bench-state:
 	@scripts/venv tests.txt

@@ -72,10 +72,15 @@ class Processes(contextlib.ExitStack):
         self.callback(process.kill)
         return process
 
+    def replica_options(self, port: int) -> list[object]:
+        """Return further options of a replica."""
+        return []
+
     def start_replica(self, port: int) -> None:
         """Start a replica, and wait until it serves."""
         words = ["-o", "concoord.object.jobs.Jobs", "-a", "127.0.0.1", "-p", port]
         words += ["--data-dir", port, "--session-timeout", self._options.session_timeout]
+        words += self.replica_options(port)
         self.replicas[port] = self._launch(
             "replica", *words, *(["-b", ADDRESS] * bool(self.replicas))
         )
@@ -212,7 +217,9 @@ def await_end(jobs: Jobs, count: int, has_failed: Callable[[], bool]) -> None:
         time.sleep(0.5)
 
 
-def check_results(jobs: Jobs, shown: list[dict[str, Any]], notes: Path) -> Iterator[str]:
+def check_results(
+    jobs: Jobs, shown: list[dict[str, Any]], results: dict[str, list[int]], notes: Path
+) -> Iterator[str]:
     """Yield what is wrong with the stored steps and results."""
     noted = collections.defaultdict(list)
     for line in notes.read_text().splitlines():
@@ -222,7 +229,7 @@ def check_results(jobs: Jobs, shown: list[dict[str, Any]], notes: Path) -> Itera
     if not totals["started"] == totals["done"] == len(shown):
         yield f"the queue counts {totals}"
     for job in shown:
-        last, *stored = patiently(jobs.handle(job["id"]).result)
+        last, *stored = results[job["id"]]
         if [it["token"] for it in job["attempts"] if it["outcome"] == "done"] != [last]:
             yield f"job {job['id']} has the result of {last}: {job['attempts']}"
         for step, token in enumerate(stored):
@@ -307,7 +314,8 @@ def main() -> None:
         run_with_faults(processes, jobs, options)
         print(f"{options.jobs:,} jobs have ended after {time.monotonic() - start:.0f} s")
         shown = [patiently(jobs.show, str(number)) for number in range(options.jobs)]
-        problems = list(check_results(jobs, shown, Path(folder, "notes")))
+        results = {job["id"]: patiently(jobs.handle(job["id"]).result) for job in shown}
+        problems = list(check_results(jobs, shown, results, Path(folder, "notes")))
         problems += check_takeovers(processes, shown, options.session_timeout + MARGIN_SECONDS)
     if problems:
         sys.exit("\n".join([*problems[:20], f"{len(problems)} checks have failed."]))

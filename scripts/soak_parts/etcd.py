@@ -1,0 +1,193 @@
+"""The etcd clients of `soak.py`. They send JSON over HTTP."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import itertools
+import json
+import time
+from typing import TYPE_CHECKING, Any
+
+from jobs_under_faults import PORTS
+
+from soak_parts.threads import LEAD_MAX, Threads, require, wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+PORT_OFFSET = 100
+"""A replica serves etcd's API so far above its own port."""
+
+VALUE_BYTES = 1000
+
+DEADLINE_EXCEEDED, NOT_FOUND, FAILED_PRECONDITION, UNAVAILABLE = 4, 5, 9, 14
+"""Codes of gRPC."""
+
+OUTAGES = OSError, http.client.HTTPException
+
+
+def encoded(text: str) -> str:
+    """Return a key or a value as JSON has it."""
+    return base64.b64encode(text.encode()).decode()
+
+
+COUNTER = encoded("counter")
+
+
+def number_of(entry: dict[str, str]) -> int:
+    """Return the value of the counter, which must be the number of its writes."""
+    number = int(base64.b64decode(entry["value"]))
+    require(number == int(entry["version"]), f"write {entry['version']} has the value {number}")
+    return number
+
+
+class Client:
+    """A connection that moves to the next replica after an outage."""
+
+    def __init__(self, first: int) -> None:
+        """Begin with this replica."""
+        self._ports = itertools.islice(itertools.cycle(PORTS), first, None)
+        self._connect()
+
+    def send(self, path: str, *, allowed: int = 0, **fields: Any) -> Any:
+        """Return the answer, which may be the error `allowed`; None if the outcome is unknown."""
+        with contextlib.suppress(*OUTAGES):
+            self._connection.request("POST", f"/v3/{path}", json.dumps(fields).encode())
+            answer = json.load(self._connection.getresponse())
+            if not self._is_outage(answer, allowed):
+                return answer
+        self._move()
+        return None
+
+    def repeat(self, path: str, **fields: Any) -> Any:
+        """Send a request until it has an answer."""
+        while (answer := self.send(path, **fields)) is None:
+            pass
+        return answer
+
+    def read(self, key: str, **fields: Any) -> list[dict[str, str]]:
+        """Return the entries of a key or a range."""
+        return self.repeat("kv/range", key=key, **fields).get("kvs", [])
+
+    def watch(self, key: str, revision: int) -> Iterator[list[dict[str, Any]]]:
+        """Move to the next replica, and yield the events of each response until an outage."""
+        self._move()
+        request = {"key": key, "start_revision": revision, "progress_notify": True}
+        with contextlib.suppress(*OUTAGES):
+            self._connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
+            for line in self._connection.getresponse():
+                if not line.endswith(b"\n") or self._is_outage(answer := json.loads(line)):
+                    return
+                require(not answer["result"].get("canceled"), f"a watch has ended: {answer}")
+                yield answer["result"].get("events", [])
+
+    def _is_outage(self, answer: dict[str, Any], allowed: int = 0) -> bool:
+        # A stream nests its error.
+        error = answer["error"] if isinstance(answer.get("error"), dict) else answer
+        code = error.get("grpc_code", error.get("code", 0))
+        require(code in (0, allowed, DEADLINE_EXCEEDED, UNAVAILABLE), f"etcd's API said {answer}")
+        return code not in (0, allowed)
+
+    def _connect(self) -> None:
+        port = next(self._ports) + PORT_OFFSET
+        self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+
+    def _move(self) -> None:
+        self._connection.close()
+        time.sleep(0.1)
+        self._connect()
+
+
+class Swaps:
+    """Two clients that increment a key by compare-and-swap, and a watcher of that key."""
+
+    def __init__(self, threads: Threads, rate: float) -> None:
+        """Start the clients."""
+        self._threads, self._latest = threads, 0
+        self._acknowledged: dict[int, int] = {}
+        """The revision of each number."""
+        self._unknown: set[int] = set()
+        self._watched: list[int] = []
+        self._writers = [threads.start(self._write, Client(it), rate / 2) for it in (1, 2)]
+        threads.start(self._watch)
+
+    def finish(self) -> None:
+        """Check that the watcher has seen each acknowledged write, and no refused one."""
+        require(self._read(Client(0))[0] >= len(self._watched), "a watched write is lost")
+        watched = dict(enumerate(self._watched, 1))
+        lost = self._acknowledged.items() - watched.items()
+        require(not lost, f"the watcher lacks these numbers and revisions: {sorted(lost)[:20]}")
+        extra = watched.keys() - self._acknowledged.keys() - self._unknown
+        require(not extra, f"refused swaps have written {sorted(extra)[:20]}")
+
+    def _read(self, client: Client) -> tuple[int, str]:
+        least, entries = self._latest, client.read(COUNTER)
+        number = number_of(entries[0]) if entries else 0
+        require(number >= least, f"etcd's counter is {number} after {least} was written")
+        return number, entries[0]["mod_revision"] if entries else "0"
+
+    def _write(self, client: Client, rate: float) -> None:
+        for _ in self._threads.paced(rate):
+            wait_until(lambda: self._latest - len(self._watched) < LEAD_MAX, "the watch continues")
+            number, revision = self._read(client)
+            number += 1
+            same = {"key": COUNTER, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
+            put = {"key": COUNTER, "value": encoded(str(number).ljust(VALUE_BYTES))}
+            answer = client.send("kv/txn", compare=[same], success=[{"request_put": put}])
+            if answer is None:
+                self._unknown.add(number)
+            elif answer.get("succeeded"):
+                require(number not in self._acknowledged, f"two swaps have written {number}")
+                self._acknowledged[number] = int(answer["header"]["revision"])
+                self._latest = number
+                self._threads.count("swaps")
+
+    def _watch(self) -> None:
+        client, watched = Client(0), self._watched
+
+        def has_all() -> bool:
+            is_writing = any(it.is_alive() for it in self._writers)
+            return not is_writing and len(watched) >= max(self._acknowledged, default=0)
+
+        while not has_all():
+            end = len(watched) + 200
+            for events in client.watch(COUNTER, watched[-1] + 1 if watched else 1):
+                for event in events:
+                    number = number_of(event["kv"])
+                    require(number == len(watched) + 1, f"watched {number} after {len(watched)}")
+                    watched.append(int(event["kv"]["mod_revision"]))
+                    self._threads.count("watched")
+                if len(watched) >= end or has_all():
+                    break
+
+
+class Leases:
+    """A client whose keys must last as long as their leases: some are revoked, and some expire."""
+
+    def __init__(self, threads: Threads, rate: float) -> None:
+        """Start the client."""
+        self._threads, self._client = threads, Client(0)
+        threads.start(self._lease, rate)
+
+    def finish(self) -> None:
+        """Check that the keys of all leases go."""
+        keys = encoded("lease/"), encoded("lease0")
+        wait_until(lambda: not self._client.read(keys[0], range_end=keys[1]), "all leases expire")
+
+    def _lease(self, rate: float) -> None:
+        client = self._client
+        for lease in self._threads.paced(rate):
+            key, expires = encoded(f"lease/{lease}"), lease % 2 == 0
+            # A repeated request may find that the first one has run.
+            seconds = 5 if expires else 900
+            client.repeat("lease/grant", ID=lease, TTL=seconds, allowed=FAILED_PRECONDITION)
+            client.repeat("kv/put", key=key, lease=lease, allowed=NOT_FOUND if expires else 0)
+            if not expires:
+                renewed = client.repeat("lease/keepalive", ID=lease)
+                require(renewed["result"].get("TTL"), f"lease {lease} is lost: {renewed}")
+                require(client.read(key), f"the key of lease {lease} is lost")
+                client.repeat("lease/revoke", ID=lease, allowed=NOT_FOUND)
+                require(not client.read(key), f"the key of lease {lease} has outlived it")
+            self._threads.count("leases")

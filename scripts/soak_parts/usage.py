@@ -1,0 +1,100 @@
+"""Measures what the replicas of `soak.py` take, and judges whether that is flat."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import re
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MIB = 1 << 20
+
+GROWTH_MAX = 0.03
+"""From the third quarter of the run to the last, a median may grow by this part and its `NOISE`."""
+
+NOISE = {
+    "replica MiB": 1,
+    "Python MiB": 1,
+    "data MiB": 0.5,
+    "log MiB": 16,  # one segment
+    "WAL MiB": 16,  # the store empties it at this size
+    "records": 50,
+    "open files": 20,  # clients move between replicas
+}
+
+RESTARTED_NOISE = {**NOISE, "replica MiB": 8, "Python MiB": 2}
+"""The memory of a process that gets killed depends on its age, and on the log that it has read."""
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the processes that a process has started."""
+    children: list[int] = []
+    for task in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            children += map(int, task.read_text().split())
+    return children
+
+
+def memory_mib(pid: int) -> float:
+    """Return the memory of a process without mapped files, whose share depends on other work."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return sum(map(int, re.findall(r"(?:RssAnon|RssShmem|VmSwap):\s+(\d+)", status))) / 1024
+
+
+def measure(pid: int, folder: Path, metrics: dict[str, int]) -> dict[str, float]:
+    """Return the figures of `NOISE` for one replica."""
+    sizes = {it: it.stat().st_size / MIB for it in folder.rglob("*")}
+    log = sum(size for file, size in sizes.items() if file.name.startswith("log-"))
+    wal = sum(size for file, size in sizes.items() if file.name.endswith("-wal"))
+    return {
+        "replica MiB": memory_mib(pid),
+        "Python MiB": sum(map(memory_mib, children_of(pid))),
+        "data MiB": sum(sizes.values()) - log - wal,
+        "log MiB": log,
+        "WAL MiB": wal,
+        "records": metrics["concoord_store_records"],
+        "open files": metrics["process_open_fds"],
+    }
+
+
+class Usage:
+    """The samples of all replicas."""
+
+    def __init__(self) -> None:
+        """Begin without samples."""
+        self.latest: dict[int, dict[str, float]] = {}
+        self._samples: dict[tuple[int, str, int], list[float]] = collections.defaultdict(list)
+
+    def add(self, port: int, quarter: int, figures: dict[str, float]) -> None:
+        """Note a sample from a quarter of the run, from 0 to 3."""
+        self.latest[port] = figures
+        for name, value in figures.items():
+            self._samples[port, name, quarter].append(value)
+
+    def describe(self) -> str:
+        """Return the latest memory and disk space of each replica."""
+        replicas = [figures for _, figures in sorted(self.latest.items())]
+        memory = " ".join(f"{it['replica MiB']:.1f}+{it['Python MiB']:.1f}" for it in replicas)
+        disk = " ".join(
+            f"{it['data MiB']:.1f}+{it['log MiB'] + it['WAL MiB']:.0f}" for it in replicas
+        )
+        return f"MiB of replica+Python {memory}, of data+logs {disk}"
+
+    def judge(self, survivor: int) -> Iterator[str]:
+        """Print the medians of each quarter, and yield what is not flat in the second half."""
+        print(f"{'median in quarter':20}{1:10}{2:10}{3:10}{4:10}{'limit':>10}")
+        for port in sorted(self.latest):
+            for name, noise in (NOISE if port == survivor else RESTARTED_NOISE).items():
+                medians = [
+                    median(self._samples[port, name, it] or [float("nan")]) for it in range(4)
+                ]
+                limit = medians[2] * (1 + GROWTH_MAX) + noise
+                print(f"{port} {name:14}", *(f"{it:10,.1f}" for it in (*medians, limit)), sep="")
+                # A quarter without samples fails, too.
+                if not medians[3] <= limit:
+                    yield f"{name} of {port} went from {medians[2]:,.1f} to {medians[3]:,.1f}"
