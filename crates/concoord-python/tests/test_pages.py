@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import re
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 from dev import CONCOORD, ROOT, blocks
 
+from concoord import Session
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
 from concoord.testing import COUNTER, Cluster
@@ -121,6 +123,17 @@ def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
             (folder / "hits.py").write_text(source)
             concoord("upgrade", "hits.Hits")
             assert concoord("call", "add", '["home"]') == f"{total}\n"
+
+
+def test_recipe_for_several_clusters_keeps_each_customer_in_one(folder: Path) -> None:
+    (example,) = blocks("docs/limits.md", "python")
+    with Cluster(1, "bank.Account") as a, Cluster(1, "bank.Account") as b:
+        example = example.replace("10.0.1.1:14000", a.address).replace("10.0.2.1:14000", b.address)
+        assert subprocess.check_output([sys.executable, "-c", example], text=True) == "[30]\n"
+        for cluster, customers in (a, ["carol"]), (b, ["alice", "bob", "dave"]):
+            with contextlib.closing(Session(cluster.address)) as session:
+                names = [name for name in session.objects("bank.Account") if name]
+            assert names == [f"{it}/{kind}" for it in customers for kind in ("current", "savings")]
 
 
 def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
