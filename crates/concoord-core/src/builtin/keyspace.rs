@@ -29,10 +29,10 @@ use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
-use self::key_plan::Plan;
+use self::key_plan::KeyPlan;
 pub use self::key_range::{KeyRange, prefix_end, text_or_bytes};
 use self::key_reads::{Fields, Room};
-use self::key_requests::{Delete, Key, Request};
+use self::key_requests::{Blob, Delete, Request};
 pub use self::key_requests::{ENTRY_BYTES_MAX, NESTING_MAX, REQUESTS_MAX};
 use self::key_versions::KeyVersions;
 pub use self::keyspace_error::KeyspaceError;
@@ -137,7 +137,7 @@ impl Object for Keyspace {
         let versions = &self.versions;
         Ok(Output::Value(match call.method() {
             "get" => {
-                let (Key(key), revision) = (call.get("key")?, call.get::<Option<_>>("revision")?);
+                let (Blob(key), revision) = (call.get("key")?, call.get::<Option<_>>("revision")?);
                 let at = versions.at_revision(revision.unwrap_or(0))?;
                 versions
                     .find(&key, at.unwrap_or_else(|| versions.now()))
@@ -146,7 +146,7 @@ impl Object for Keyspace {
             }
             "range" | "reading_txn" => {
                 let mut room = Room::default();
-                let fields = Plan::of(self, Request::of(call)?)?.run(&mut |request| {
+                let fields = KeyPlan::of(self, Request::of(call)?)?.run(&mut |request| {
                     let Request::Range(range) = request else { unreachable!("it only reads") };
                     key_reads::range(versions, &range, versions.now(), &mut room)
                 });
@@ -220,18 +220,18 @@ impl Object for Keyspace {
 }
 
 impl Keyspace {
-    fn configure(&mut self, name: String, value: Option<String>) -> Result<(), Exception> {
+    fn configure(&mut self, name: &str, value: Option<&str>) -> Result<(), Exception> {
         let settings = &mut self.upkeep.settings;
         let Some(value) = value else {
-            settings.remove(&name);
+            settings.remove(name);
             return Ok(());
         };
-        let is_full = settings.len() >= SETTINGS_MAX && !settings.contains_key(&name);
+        let is_full = settings.len() >= SETTINGS_MAX && !settings.contains_key(name);
         if is_full || name.len() + value.len() > SETTING_BYTES_MAX {
             let words = format!("at most {SETTINGS_MAX} settings of {SETTING_BYTES_MAX} bytes fit");
             return Err(Exception::builtin("ValueError", words));
         }
-        settings.insert(name, value);
+        settings.insert(name.into(), value.into());
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 use concoord_protocol::value::Value;
 
 use super::key_reads::Fields;
-use super::key_requests::{Compare, Put, Request, Target};
+use super::key_requests::{Compare, EntryPart, Put, Request};
 use super::key_versions::At;
 use super::{KeyRange, Keyspace, KeyspaceError};
 
@@ -20,7 +20,7 @@ const SORT_PASSES: usize = 8;
 /// How many times a put counts that stores the old value again. That allows 16 MiB of them.
 const COPY_WEIGHT: usize = 128;
 
-pub(super) enum Plan {
+pub(super) enum KeyPlan {
     /// A request that is no transaction.
     Single(Request),
     Branch {
@@ -29,7 +29,7 @@ pub(super) enum Plan {
     },
 }
 
-impl Plan {
+impl KeyPlan {
     pub(super) fn of(space: &Keyspace, request: Request) -> Result<Self, KeyspaceError> {
         let mut planner = Planner { space, work_left: None, range_error: None };
         if let Request::Put(put) = &request {
@@ -61,7 +61,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn plan(&mut self, request: Request) -> Result<Plan, KeyspaceError> {
+    fn plan(&mut self, request: Request) -> Result<KeyPlan, KeyspaceError> {
         let versions = &self.space.versions;
         match &request {
             Request::Range(range) => {
@@ -86,13 +86,13 @@ impl Planner<'_> {
             Request::Delete(delete) => self.visit(&delete.keys, None, 1)?,
             Request::Txn(_) => {}
         }
-        let Request::Txn(txn) = request else { return Ok(Plan::Single(request)) };
+        let Request::Txn(txn) = request else { return Ok(KeyPlan::Single(request)) };
         self.work_left.get_or_insert(WORK_MAX);
         txn.compare.iter().try_for_each(|compare| self.visit(&compare.keys, None, 1))?;
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { txn.success } else { txn.failure };
         let steps = branch.into_iter().map(|it| self.plan(it)).collect::<Result<_, _>>()?;
-        Ok(Plan::Branch { succeeded, steps })
+        Ok(KeyPlan::Branch { succeeded, steps })
     }
 
     fn check_lease(&self, put: &Put) -> Result<(), KeyspaceError> {
@@ -121,7 +121,7 @@ impl Planner<'_> {
         let versions = &self.space.versions;
         let mut found = versions.range(keys, versions.now()).peekable();
         if found.peek().is_none() {
-            return *target != Target::Value && holds(0.cmp(number));
+            return *target != EntryPart::Value && holds(0.cmp(number));
         }
         found.all(|change| holds(target.of(change).cmp(&(bytes, *number))))
     }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use concoord_protocol::value::{Exception, Value};
 
-use super::key_requests::{self, Range, Rest, Target, or_default};
+use super::key_requests::{self, EntryPart, Range, Rest, or_default};
 use super::key_versions::{At, Change, KeyVersions, Stamp};
 use crate::object::BoundCall;
 
@@ -63,7 +63,7 @@ impl Room {
     }
 }
 
-impl Target {
+impl EntryPart {
     /// Returns this part of an entry, as bytes or as a number.
     pub(super) fn of(self, change: &Change) -> (&[u8], i64) {
         match self {

@@ -33,7 +33,7 @@ pub(super) struct Range {
     pub(super) revision: i64,
     pub(super) limit: usize,
     pub(super) has_values: bool,
-    pub(super) sort_by: Target,
+    pub(super) sort_by: EntryPart,
     pub(super) is_descending: bool,
     /// The least and the greatest revision of a key. 0 is no bound.
     pub(super) created: [i64; 2],
@@ -69,7 +69,7 @@ pub(super) struct Txn {
 
 pub(super) struct Compare {
     pub(super) keys: KeyRange,
-    pub(super) target: Target,
+    pub(super) target: EntryPart,
     pub(super) holds: fn(Ordering) -> bool,
     /// The operand. Only the one that suits the target is set.
     pub(super) bytes: Vec<u8>,
@@ -78,7 +78,7 @@ pub(super) struct Compare {
 
 /// A part of an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum EntryPart {
     Key,
     Value,
     CreateRevision,
@@ -89,9 +89,9 @@ pub(super) enum Target {
 
 /// A key or a value in an argument.
 #[derive(Default)]
-pub(super) struct Key(pub(super) Vec<u8>);
+pub(super) struct Blob(pub(super) Vec<u8>);
 
-impl FromValue<'_> for Key {
+impl FromValue<'_> for Blob {
     fn expected() -> String {
         "bytes or a str".into()
     }
@@ -101,7 +101,7 @@ impl FromValue<'_> for Key {
     }
 }
 
-impl FromValue<'_> for Target {
+impl FromValue<'_> for EntryPart {
     fn expected() -> String {
         "'key', 'value', 'create_revision', 'mod_revision', 'version' or 'lease'".into()
     }
@@ -127,7 +127,7 @@ impl FromValue<'_> for Rest {
     fn from_value(value: &Value) -> Option<Self> {
         let [revision, position, after] = *value.to::<Vec<&Value>>()? else { return None };
         let at = At { revision: revision.to()?, position: position.to()? };
-        Some(Self { at, after: after.to::<Option<Key>>()?.map(|key| key.0) })
+        Some(Self { at, after: after.to::<Option<Blob>>()?.map(|key| key.0) })
     }
 }
 
@@ -139,7 +139,7 @@ impl From<Rest> for Value {
 
 impl Range {
     pub(super) fn needs_sorting(&self) -> bool {
-        self.sort_by != Target::Key || self.is_descending
+        self.sort_by != EntryPart::Key || self.is_descending
     }
 
     /// Returns the request for all entries of a range, or only for their number.
@@ -149,7 +149,7 @@ impl Range {
             revision: 0,
             limit: if has_entries { usize::MAX } else { 0 },
             has_values: true,
-            sort_by: Target::Key,
+            sort_by: EntryPart::Key,
             is_descending: false,
             created: [0; 2],
             modified: [0; 2],
@@ -231,13 +231,13 @@ impl Reader<'_> {
 
 /// Returns the argument `within`.
 pub(super) fn within(call: &BoundCall<'_>) -> Result<Option<Vec<KeyRange>>, Exception> {
-    let prefixes = call.get::<Option<Vec<Key>>>("within")?;
-    Ok(prefixes.map(|all| all.iter().map(|Key(prefix)| KeyRange::prefix(prefix)).collect()))
+    let prefixes = call.get::<Option<Vec<Blob>>>("within")?;
+    Ok(prefixes.map(|all| all.iter().map(|Blob(prefix)| KeyRange::prefix(prefix)).collect()))
 }
 
 /// Returns the arguments `key`, `end` and `prefix`.
 pub(super) fn keys(call: &BoundCall<'_>) -> Result<KeyRange, Exception> {
-    let (Key(key), Key(end)) = (call.get("key")?, or_default(call, "end")?);
+    let (Blob(key), Blob(end)) = (call.get("key")?, or_default(call, "end")?);
     match or_default(call, "prefix")? {
         true if end.is_empty() => Ok(KeyRange::prefix(&key)),
         true => Err(Exception::builtin("ValueError", "give either `end` or `prefix`")),
@@ -261,7 +261,7 @@ fn range(call: &BoundCall<'_>) -> Result<Range, Exception> {
         revision: number("revision")?,
         limit: all.limit.min(limit.unwrap_or(usize::MAX)),
         has_values: !or_default::<bool>(call, "keys_only")?,
-        sort_by: call.get::<Option<_>>("sort_by")?.unwrap_or(Target::Key),
+        sort_by: call.get::<Option<_>>("sort_by")?.unwrap_or(EntryPart::Key),
         is_descending: or_default(call, "descending")?,
         created: [number("min_create_revision")?, number("max_create_revision")?],
         modified: [number("min_mod_revision")?, number("max_mod_revision")?],
@@ -271,7 +271,7 @@ fn range(call: &BoundCall<'_>) -> Result<Range, Exception> {
 }
 
 fn put(call: &BoundCall<'_>) -> Result<Put, Exception> {
-    let (Key(key), Key(value)) = (call.get("key")?, or_default(call, "value")?);
+    let (Blob(key), Blob(value)) = (call.get("key")?, or_default(call, "value")?);
     let lease = or_default(call, "lease")?;
     let (keeps_value, keeps_lease) =
         (or_default::<bool>(call, "keep_value")?, or_default::<bool>(call, "keep_lease")?);
@@ -297,9 +297,9 @@ fn comparison(value: &Value) -> Result<Compare, Exception> {
     let read = || {
         let parts: Vec<&Value> = value.to()?;
         let ([key, target, operator, operand], end) = parts.split_first_chunk()?;
-        let (Key(key), target) = (key.to()?, target.to()?);
-        let Key(end) =
-            if let [end] = end { end.to()? } else { end.is_empty().then(Key::default)? };
+        let (Blob(key), target) = (key.to()?, target.to()?);
+        let Blob(end) =
+            if let [end] = end { end.to()? } else { end.is_empty().then(Blob::default)? };
         let holds = match operator.to::<&str>()? {
             "==" => Ordering::is_eq,
             "!=" => Ordering::is_ne,
@@ -307,12 +307,13 @@ fn comparison(value: &Value) -> Result<Compare, Exception> {
             ">" => Ordering::is_gt,
             _ => return None,
         };
-        let (Key(bytes), number) = match target {
-            Target::Key => return None,
-            Target::Value => (operand.to()?, 0),
-            Target::CreateRevision | Target::ModRevision | Target::Version | Target::Lease => {
-                (Key::default(), operand.to()?)
-            }
+        let (Blob(bytes), number) = match target {
+            EntryPart::Key => return None,
+            EntryPart::Value => (operand.to()?, 0),
+            EntryPart::CreateRevision
+            | EntryPart::ModRevision
+            | EntryPart::Version
+            | EntryPart::Lease => (Blob::default(), operand.to()?),
         };
         let compare = Compare { keys: KeyRange::new(&key, &end), target, holds, bytes, number };
         Some(if key.is_empty() { Err(KeyspaceError::EmptyKey.into()) } else { Ok(compare) })

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use concoord_protocol::value::{Exception, FromValue, Value};
 
-use super::key_plan::Plan;
+use super::key_plan::KeyPlan;
 use super::key_reads::{self, Fields, Room};
-use super::key_requests::{ENTRY_BYTES_MAX, Key, Put, Range, Request, or_default};
+use super::key_requests::{Blob, ENTRY_BYTES_MAX, Put, Range, Request, or_default};
 use super::key_versions::{At, Stamp};
 use super::{KeyRange, Keyspace};
 use crate::object::{BoundCall, Context};
@@ -17,9 +17,9 @@ impl Keyspace {
         request: Request,
         context: &mut Context<'_>,
     ) -> Result<Value, Exception> {
-        let plan = Plan::of(self, request)?;
+        let plan = KeyPlan::of(self, request)?;
         let (revision, mut room) = (self.versions.revision() + 1, Room::default());
-        let is_txn = matches!(plan, Plan::Branch { .. });
+        let is_txn = matches!(plan, KeyPlan::Branch { .. });
         let fields = plan.run(&mut |request| {
             let fields = self.run_single(request, revision, &mut room, context);
             if is_txn { fields.with("revision", self.versions.revision()) } else { fields }
@@ -153,7 +153,7 @@ impl FromValue<'_> for Entry {
         let [key, value, created, modified, version, lease] = *value.to::<Vec<&Value>>()? else {
             return None;
         };
-        let (Key(key), Key(value)) = (key.to()?, value.to()?);
+        let (Blob(key), Blob(value)) = (key.to()?, value.to()?);
         let stamp = Stamp {
             create_revision: created.to()?,
             mod_revision: modified.to()?,

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use concoord_protocol::value::Value;
 
-use super::key_requests::Key;
+use super::key_requests::Blob;
 use super::key_versions::{Change, KeyVersions, Stamp};
 use super::leases::LEASE_RECORDS;
 use super::{KeyRange, Keyspace, Records, text_or_bytes};
@@ -66,7 +66,7 @@ impl Container for KeyVersions {
     }
 
     fn find(&self, key: &Value) -> Option<Bytes> {
-        self.find(&key.to::<Key>()?.0, self.now()).map(|change| encoded(&shown(change)))
+        self.find(&key.to::<Blob>()?.0, self.now()).map(|change| encoded(&shown(change)))
     }
 
     fn is_item(&self, records: &[(Bytes, Bytes)]) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use concoord_protocol::value::{Exception, Value};
 
 use super::key_reads::{Fields, Room};
-use super::key_requests::{Key, or_default, within};
+use super::key_requests::{Blob, or_default, within};
 use super::{KeyRange, KeyspaceError, Records};
 use crate::builtin::tracker;
 use crate::error::RestoreError;
@@ -96,7 +96,7 @@ impl Leases {
 
     /// Carries out the method `lease_keys`.
     pub(super) fn keys(&self, call: &BoundCall<'_>) -> Result<Value, Exception> {
-        let (id, Key(after)) = (call.get("lease")?, or_default(call, "after")?);
+        let (id, Blob(after)) = (call.get("lease")?, or_default(call, "after")?);
         self.check_rights(id, call)?;
         let bounds = (Bound::Excluded(&after[..]), Bound::Unbounded);
         let keys = self.0.get(&id).into_iter().flat_map(|it| it.keys.range::<[u8], _>(bounds));

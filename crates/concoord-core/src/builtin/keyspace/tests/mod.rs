@@ -37,7 +37,7 @@ fn all_keys(harness: &Harness, first: &Value, options: &[(&str, Value)]) -> Vec<
     loop {
         let entries: Vec<Vec<&Value>> = field(&part, "entries").to().unwrap();
         keys.extend(
-            entries.iter().map(|it| String::from_utf8(it[0].to::<Key>().unwrap().0).unwrap()),
+            entries.iter().map(|it| String::from_utf8(it[0].to::<Blob>().unwrap().0).unwrap()),
         );
         let rest = field(&part, "rest").clone();
         if rest == Value::None {
