@@ -414,6 +414,10 @@ impl Clients {
         self.outbox.flush();
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.connections.borrow().is_empty()
+    }
+
     /// Starts to send a backup to a client. Does nothing if the client has disconnected.
     pub(crate) fn send_backup(
         &self,

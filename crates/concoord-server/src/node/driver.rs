@@ -8,6 +8,7 @@ mod durability;
 mod name_lookup;
 mod performing;
 mod startup;
+mod worker_batches;
 
 use std::cell::RefCell;
 use std::io;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord_core::journal::CrashRecord;
-use concoord_core::replica::{Action, Event, Replica};
+use concoord_core::replica::{Action, Event, Replica, WorkerAction};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
@@ -129,6 +130,7 @@ struct Driver {
     peers: Peers,
     processes: ProcessWatch,
     workers: WorkerSwitch,
+    worker_batch: Vec<WorkerAction>,
     store: StoreThread,
     history: Option<Rc<History>>,
     crash_record: Rc<RefCell<CrashRecord>>,
@@ -174,6 +176,7 @@ impl Driver {
                 }
                 _ = ticks.tick() => {
                     self.publish();
+                    self.send_batch();
                     self.with_history(History::flush);
                     self.inbox.post(Event::Tick);
                 }

@@ -25,11 +25,7 @@ impl Driver {
             Action::Answer(connection, answer) => self.clients.answer(connection, answer),
             Action::Send(to, message) => self.peers.send(to, message),
             Action::HangUp(peer) => self.peers.hang_up(peer),
-            Action::Worker(action) => {
-                let step_of = |number| self.replica.borrow().step_of(number);
-                self.crash_record.borrow_mut().examine(&action, step_of);
-                self.workers.request(action);
-            }
+            Action::Worker(action) => self.add_to_batch(action),
             Action::Contacts(contacts) => self.peers.follow(&contacts),
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot, self.store.shared.clone());

@@ -101,6 +101,7 @@ impl Driver {
                 worker,
                 Rc::clone(&crash_record),
             ),
+            worker_batch: Vec::new(),
             store,
             history,
             crash_record,
