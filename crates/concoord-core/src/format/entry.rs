@@ -163,6 +163,12 @@ impl fmt::Display for EntryText<'_> {
     }
 }
 
+/// About the size of a small call in an entry.
+const CALL_BYTES_MIN: usize = 16;
+
+/// For more commands of an entry, memory is taken only once they are decoded.
+const RESERVED_COMMANDS_MAX: usize = 256;
+
 /// The times at which the leader proposed an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Times {
@@ -213,7 +219,8 @@ pub(crate) fn in_parts(commands: Vec<Command>) -> impl Iterator<Item = Vec<Comma
 /// stop, or its state would differ.
 pub(crate) fn unpack(entry: &[u8]) -> postcard::Result<(Times, Vec<Command>)> {
     let (times, mut rest) = postcard::take_from_bytes(entry)?;
-    let mut commands = Vec::new();
+    // Commands are large, so growing the list would copy much.
+    let mut commands = Vec::with_capacity(RESERVED_COMMANDS_MAX.min(entry.len() / CALL_BYTES_MIN));
     while !rest.is_empty() {
         let command;
         (command, rest) = postcard::take_from_bytes(rest)?;

@@ -14,12 +14,15 @@ pub(super) struct Tracked<K: Ord, V> {
     /// writes all entries.
     #[serde(skip, default = "Option::default")]
     changed: Option<BTreeMap<K, bool>>,
+    /// A key in `changed`. A call touches its session and its object several times in a row.
+    #[serde(skip, default = "Option::default")]
+    latest: Option<K>,
 }
 
 impl<K: Ord + Clone, V> Tracked<K, V> {
     /// Returns a map with entries that the store has.
     pub(super) fn stored(entries: BTreeMap<K, V>) -> Self {
-        Self { entries, changed: Some(BTreeMap::new()) }
+        Self { entries, changed: Some(BTreeMap::new()), latest: None }
     }
 
     fn mark(&mut self, key: &K, existed: bool) {
@@ -31,6 +34,7 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
     }
 
     fn mark_removed(&mut self, key: &K) {
+        self.latest = None;
         // An entry that comes and goes between two checkpoints costs the store nothing.
         if let Some(changed) = &mut self.changed
             && changed.remove(key) != Some(false)
@@ -51,8 +55,9 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
 
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let value = self.entries.get_mut(key)?;
-        if let Some(changed) = &mut self.changed {
+        if let Some(changed) = self.changed.as_mut().filter(|_| self.latest.as_ref() != Some(key)) {
             changed.entry(key.clone()).or_insert(true);
+            self.latest = Some(key.clone());
         }
         Some(value)
     }
@@ -63,8 +68,10 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
             existed = false;
             new()
         });
-        if let Some(changed) = &mut self.changed {
-            changed.entry(key).or_insert(existed);
+        if let Some(changed) = self.changed.as_mut().filter(|_| self.latest.as_ref() != Some(&key))
+        {
+            changed.entry(key.clone()).or_insert(existed);
+            self.latest = Some(key);
         }
         value
     }
@@ -82,6 +89,7 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
 
     /// Visits each key that has changed since the last call, with its value if it has one.
     pub(super) fn take_changes(&mut self, mut visit: impl FnMut(&K, Option<&mut V>)) {
+        self.latest = None;
         match self.changed.replace(BTreeMap::new()) {
             Some(changed) => changed.keys().for_each(|key| visit(key, self.entries.get_mut(key))),
             None => self.entries.iter_mut().for_each(|(key, value)| visit(key, Some(value))),
@@ -97,7 +105,7 @@ impl<K: Ord, V> Default for Tracked<K, V> {
 
 impl<K: Ord, V> From<BTreeMap<K, V>> for Tracked<K, V> {
     fn from(entries: BTreeMap<K, V>) -> Self {
-        Self { entries, changed: None }
+        Self { entries, changed: None, latest: None }
     }
 }
 

@@ -129,10 +129,14 @@ impl Change {
 
 impl Versions {
     fn at(&self, At { revision, position }: At) -> Option<&Change> {
-        let visible = self.changes.partition_point(|change| {
+        let is_visible = |change: &Arc<Change>| {
             let changed = change.stamp.mod_revision;
             changed <= revision || changed - 1 == revision && change.position < position
-        });
+        };
+        // Most reads want the newest version, and a search would touch several old ones.
+        let is_newest = self.changes.back().is_some_and(is_visible);
+        let visible =
+            if is_newest { self.changes.len() } else { self.changes.partition_point(is_visible) };
         Some(&**self.changes.get(visible.checked_sub(1)?)?).filter(|it| !it.is_deletion())
     }
 }

@@ -34,7 +34,10 @@ pub(super) struct Histogram {
 
 impl Histogram {
     pub(super) fn record(&self, duration: Duration) {
-        let bucket = BOUNDS_US.partition_point(|bound| Duration::from_micros(*bound) < duration);
+        // Each call comes here, and most belong into the first buckets.
+        let nanos = duration.as_nanos();
+        let bucket =
+            BOUNDS_US.iter().take_while(|bound| u128::from(**bound) * 1000 < nanos).count();
         if let Some(count) = self.counts.get(bucket) {
             count.update(|count| count + 1);
             self.sum.update(|sum| sum + duration);
