@@ -26,6 +26,8 @@ DIFFERENCES = {
     "future_progress": "A watch from a future revision gets no progress until that revision.",
     "candidate_again": "Lock and Campaign with a lease that is a candidate already always write "
     "its key again. etcd writes only a new value.",
+    "rewritten_candidate": "A cancelled Campaign leaves its key to the lease if another request "
+    "has written it meanwhile. etcd deletes it.",
     "lost_candidate": "Lock and Campaign fail if their key was deleted, once the candidate before "
     "them goes. etcd waits for all earlier candidates. Then its Campaign succeeds, and so does "
     "its Lock if the key exists again.",

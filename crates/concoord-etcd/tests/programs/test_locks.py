@@ -39,7 +39,9 @@ class Contenders:
             self.waiting[lease] = self.pair.revision, calls
 
     def give_up(self, lease):
-        if lease in self.waiting and any(int(kv["lease"]) == lease for kv in self.queue()):
+        # Allow for the difference `rewritten_candidate`.
+        unchanged = (int(kv["lease"]) for kv in self.queue() if kv["version"] == "1")
+        if lease in self.waiting and lease in unchanged:
             for call in self.waiting.pop(lease)[1]:
                 call.cancel()
             self.await_write()
