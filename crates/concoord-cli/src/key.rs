@@ -235,7 +235,7 @@ fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
     let positional = vec![name.into(), wall_ms().into()];
     client.call(Operation::Revoke.method(), &Arguments { positional, keyword: Vec::new() })?;
     say(format!("all existing tokens of client {name} are revoked"));
-    note("Check the spelling of the name: the cluster keeps no list of tokens, so it can't.");
+    note("Check the spelling: the cluster keeps no list of tokens, and accepts any name here.");
     Ok(())
 }
 

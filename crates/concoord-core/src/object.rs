@@ -309,6 +309,11 @@ pub trait Object: Restore + Send {
         false
     }
 
+    /// Returns why clients may not remove the object now, if there is a reason.
+    fn removal_error(&self) -> Option<Exception> {
+        None
+    }
+
     /// Returns the limit that the object was created with, and the name of the argument that sets
     /// it. A client that tries to create the object with another limit gets a `LimitError`.
     fn limit(&self) -> Option<(&'static str, u64)> {

@@ -51,6 +51,7 @@ pub(crate) struct Facts {
     pub(crate) quotas: Option<QuotaStatus>,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
+    pub(crate) history_limit: u64,
     pub(crate) settings: BTreeMap<String, String>,
 }
 
@@ -141,8 +142,9 @@ impl Cluster {
         });
         let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
         let (revision, compacted) = (info.int("revision"), info.int("compacted"));
+        let history_limit = info.int("history_limit").unsigned_abs();
         let settings = info.take("settings").to().unwrap_or_default();
-        let facts = Rc::new(Facts { status, quotas, revision, compacted, settings });
+        let facts = Rc::new(Facts { status, quotas, revision, compacted, history_limit, settings });
         self.facts.send_replace(Some(Rc::clone(&facts)));
         Ok(facts)
     }
@@ -185,7 +187,14 @@ impl Cluster {
 
     /// Opens a session for the calls of an identity. The history shows its name.
     pub(crate) async fn connect(&self, name: &str) -> Result<Client, Problem> {
-        let origin = Origin { program: format!("etcd {name}"), ..Origin::default() };
+        let host =
+            self.facts().map(|facts| facts.status.replica.address.to_string()).unwrap_or_default();
+        let origin = Origin {
+            host,
+            program: format!("etcd {name}"),
+            process: std::process::id(),
+            ..Origin::default()
+        };
         let options =
             Options { timeout: REQUEST_TIMEOUT, class: Some(CLASS.into()), name: OBJECT.into() };
         Ok(Client::connect_for(origin, self.bootstrap.clone(), options).await?)

@@ -6,19 +6,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::Bootstrap;
+use concoord_core::builtin::keyspace::HISTORY_BYTES_DEFAULT;
 use concoord_server::LocalReplica;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::access::{Access, AccessConfig};
-use crate::cluster::{Cluster, URL_SETTING};
+use crate::cluster::{Cluster, Facts, URL_SETTING};
 use crate::fields::Keywords;
 use crate::problem::Problem;
 use crate::routes::Router;
 use crate::transport::{self, ServerTls};
 
-/// How often the front end checks that the cluster knows its URL.
-const ADVERTISE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the front end checks its settings.
+const SETTINGS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The configuration of a front end.
 pub struct EtcdConfig {
@@ -61,7 +62,11 @@ pub fn start(config: EtcdConfig, replica: LocalReplica, bootstrap: Bootstrap) ->
             tasks.spawn_local(async move { feed.follow().await });
             tasks.spawn_local(async move {
                 let cluster = &router.cluster;
-                tokio::join!(cluster.follow(), router.access.follow(), advertise(cluster, &url));
+                tokio::join!(
+                    cluster.follow(),
+                    router.access.follow(),
+                    keep_settings(cluster, &url)
+                );
             });
             // They end only by a panic. Clients must not wait at a port that looks alive.
             tasks.join_next().await;
@@ -72,19 +77,31 @@ pub fn start(config: EtcdConfig, replica: LocalReplica, bootstrap: Bootstrap) ->
     started_rx.recv().map_or(Ok(()), Err)
 }
 
-/// Keeps the URL of this replica in the settings. It never returns.
-async fn advertise(cluster: &Cluster, url: &str) {
+/// Keeps the URL of this replica in the settings, and the history within the quotas. It never returns.
+async fn keep_settings(cluster: &Cluster, url: &str) {
     loop {
-        if let Err(problem) = update_urls(cluster, url).await {
-            tracing::debug!("--etcd: the URL is not stored yet: {problem}");
+        if let Some(facts) = cluster.facts().filter(|facts| facts.status.ready) {
+            let updated = update_urls(cluster, &facts, url).await;
+            if let Err(problem) = updated.and(fit_history(cluster, &facts).await) {
+                tracing::debug!("--etcd: the settings are not stored yet: {problem}");
+            }
         }
-        sleep(ADVERTISE_INTERVAL).await;
+        sleep(SETTINGS_INTERVAL).await;
     }
 }
 
+/// Lowers the default limit of old versions, so that they alone fill no quota.
+async fn fit_history(cluster: &Cluster, facts: &Facts) -> Result<(), Problem> {
+    let fitting = facts.quotas.map_or(u64::MAX, |it| it.limits.stored.min(it.limits.memory) / 4);
+    if facts.history_limit == HISTORY_BYTES_DEFAULT && fitting < HISTORY_BYTES_DEFAULT {
+        let size = Keywords::default().with("size", fitting);
+        cluster.connect("front end").await?.call("limit_history", &size.into()).await?;
+    }
+    Ok(())
+}
+
 /// Stores the URL unless it is stored, and then deletes those of former members.
-async fn update_urls(cluster: &Cluster, url: &str) -> Result<(), Problem> {
-    let Some(facts) = cluster.facts().filter(|facts| facts.status.ready) else { return Ok(()) };
+async fn update_urls(cluster: &Cluster, facts: &Facts, url: &str) -> Result<(), Problem> {
     let own = facts.status.replica.address.to_string();
     if facts.settings_of(URL_SETTING).any(|stored| stored == (&own, url)) {
         return Ok(());

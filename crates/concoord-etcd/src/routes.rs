@@ -1,5 +1,6 @@
 //! Passes each request to its service.
 
+use std::any::type_name;
 use std::rc::Rc;
 
 use hyper::body::Incoming;
@@ -94,7 +95,7 @@ impl Router {
                 }
             }
             Some(_) => return plain_error(StatusCode::NOT_IMPLEMENTED, "use POST"),
-            None => return self.answer_probe(path),
+            None => return self.answer_probe(path, head.uri.query().unwrap_or_default()),
         };
         // Any page could make its visitor's browser send a request to a port of that host.
         if head.headers.contains_key(ORIGIN) {
@@ -105,23 +106,26 @@ impl Router {
     }
 
     /// Answers what needs no identity: the version and the health.
-    fn answer_probe(&self, path: &str) -> Response {
+    fn answer_probe(&self, path: &str, query: &str) -> Response {
         if path == "/version" {
             let versions = json!({ "etcdserver": maintenance::VERSION, "etcdcluster": "3.5.0" });
             return json_response(StatusCode::OK, versions.to_string());
         }
-        let reason = match (path, self.cluster.facts()) {
-            ("/livez", _) => String::new(),
-            ("/health" | "/readyz", None) => self.cluster.not_ready().to_string(),
-            ("/health" | "/readyz", Some(facts))
-                if facts.url_of(&facts.status.replica).is_none() =>
-            {
-                "the replica is not in the list of members yet".into()
-            }
-            ("/health", Some(facts)) if facts.has_alarm() || facts.is_above_quota() => {
-                "ALARM NOSPACE".into()
-            }
-            ("/health" | "/readyz", Some(facts)) => facts.status.reason.clone(),
+        let (facts, has) = (self.cluster.facts(), |it| query.split('&').any(|given| given == it));
+        let is_full =
+            facts.as_ref().is_some_and(|facts| facts.has_alarm() || facts.is_above_quota());
+        let reason = match path {
+            "/health" if is_full && !has("exclude=NOSPACE") => "ALARM NOSPACE".into(),
+            "/health" if has("serializable=true") => String::new(),
+            "/livez" => String::new(),
+            "/health" | "/readyz" => match facts {
+                Some(facts) if facts.url_of(&facts.status.replica).is_some() => {
+                    facts.status.reason.clone()
+                }
+                Some(_) => "the replica is not in the list of members yet".into(),
+                None => self.cluster.not_ready().to_string(),
+            },
+            "/metrics" => return plain_error(StatusCode::NOT_FOUND, "see the option --metrics"),
             _ => return plain_error(StatusCode::NOT_FOUND, "etcd's API is under /v3/"),
         };
         let status =
@@ -140,8 +144,14 @@ impl Router {
         if method == "Auth/Authenticate" {
             let (_charge, budget) = (peer.charge_stranger()?, Budget::of(LOGIN_BYTES_MAX));
             let request = Requests::new(encoding, body, &budget).single().await?;
-            let response = auth::authenticate((&self.access, &self.cluster), request, peer);
-            return Ok(encoding.answer(&response.await?, &budget));
+            let response = auth::authenticate((&self.access, &self.cluster), request, peer).await;
+            if let Err(Problem::WrongPassword) = response {
+                self.cluster
+                    .replica
+                    .record_refusal(peer.ip, "etcd's API: wrong password".into())
+                    .await;
+            }
+            return Ok(encoding.answer(&response?, &budget));
         }
         let caller = match self.access.caller(credential(head, peer), peer).await {
             // As in etcd, clients may look for the members before they authenticate.
@@ -159,7 +169,12 @@ impl Router {
             needs_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .iter()
                 .any(|it| text(head, it) == "true"),
-            store: Store { cluster: Rc::clone(&self.cluster), caller, feed: Rc::clone(&self.feed) },
+            store: Store {
+                cluster: Rc::clone(&self.cluster),
+                caller,
+                feed: Rc::clone(&self.feed),
+                from: peer.ip,
+            },
         };
         match method.split_once('/').unwrap_or_default() {
             ("KV", "Range") => exchange.unary(kv::range).await,
@@ -283,8 +298,13 @@ impl Exchange {
         if self.needs_leader && self.store.cluster.is_leaderless() {
             return Err(Problem::NoLeader);
         }
-        let response = service(&self.store, request).await?;
-        Ok(self.encoding.answer(&response, &self.store.caller.budget))
+        let response = service(&self.store, request).await;
+        if let Err(problem) = &response {
+            self.store
+                .audit(problem, type_name::<T>().rsplit(':').next().unwrap_or_default())
+                .await;
+        }
+        Ok(self.encoding.answer(&response?, &self.store.caller.budget))
     }
 
     /// Like [`Exchange::unary`], for a request that may wait for other clients.
@@ -311,6 +331,7 @@ impl Exchange {
                 () = replies.closed() => Ok(()),
             };
             if let Err(problem) = ended {
+                store.audit(&problem, "stream").await;
                 replies.fail(problem).await;
             }
         });

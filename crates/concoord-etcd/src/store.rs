@@ -1,8 +1,10 @@
 //! The `Keyspace`, as one request uses it.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 
 use concoord::Value;
+use concoord_core::builtin::keyspace::KeyspaceError;
 
 use crate::access::Caller;
 use crate::api::ResponseHeader;
@@ -16,6 +18,8 @@ pub(crate) struct Store {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) caller: Rc<Caller>,
     pub(crate) feed: Rc<Feed>,
+    /// The address of the client.
+    pub(crate) from: IpAddr,
 }
 
 impl Store {
@@ -34,6 +38,14 @@ impl Store {
     pub(crate) async fn configure(&self, name: &str, value: Option<&str>) -> Result<(), Problem> {
         self.call("configure", Keywords::default().with("name", name).with("value", value)).await?;
         self.cluster.refresh().await.map(drop)
+    }
+
+    /// Adds a problem to the audit log, if it is a lack of rights.
+    pub(crate) async fn audit(&self, problem: &Problem, method: &str) {
+        if matches!(problem, Problem::Keyspace(KeyspaceError::PermissionDenied)) {
+            let reason = format!("etcd's API: {} has no right for its {method}", self.caller.name);
+            self.cluster.replica.record_refusal(self.from, reason).await;
+        }
     }
 
     /// Fails if an operator has raised the alarm that stops additions.

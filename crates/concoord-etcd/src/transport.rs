@@ -1,5 +1,6 @@
 //! Connections, and messages in both encodings: gRPC over HTTP/2, and JSON over any HTTP.
 
+mod authority;
 mod client;
 mod connections;
 mod replies;

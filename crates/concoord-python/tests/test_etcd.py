@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
+import itertools
 import json
 import re
 import ssl
@@ -133,15 +135,17 @@ def test_bad_requests_get_the_cause(dev):
 
 
 def test_full_cluster_raises_the_alarm_and_still_deletes():
-    with replica("--etcd-anonymous", "--quota", "1MiB") as (cluster, url):
-        refused = until(lambda: ask(url, "kv/put", key="a", value="x" * 500_000).get("error"))
+    with replica("--etcd-anonymous", "--quota", "1MiB") as (_, url):
+        keys = map(str, itertools.count())
+        put = functools.partial(ask, url, "kv/put", value="x" * 500_000)
+        refused = until(lambda: put(key=next(keys)).get("error"))
         assert refused == "etcdserver: mvcc: database space exceeded"
         assert ask(url, "maintenance/alarm")["alarms"][0]["alarm"] == "NOSPACE"
         assert httpx.get(f"{url}/health").status_code == 503
-        deletion = {"request_delete_range": {"key": encoded("a")}}
+        assert httpx.get(f"{url}/health?exclude=NOSPACE").status_code == 200
+        deletion = {"request_delete_range": {"key": "AA==", "range_end": "AA=="}}
         assert ask(url, "kv/txn", success=[deletion])["succeeded"]
-        with contextlib.closing(Keyspace(cluster.bootstrap, name="etcd")) as keys:
-            keys.advance(0)
+        # The old versions exceed a quarter of the quota, so they go without a compaction.
         until(lambda: "alarms" not in ask(url, "maintenance/alarm"))
         assert "error" not in ask(url, "kv/put", key="a")
 

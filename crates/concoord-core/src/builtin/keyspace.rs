@@ -46,7 +46,7 @@ use crate::object::{BoundCall, Container, Context, ItemChange, Items, Object, Ou
 pub const CLASS: &str = "concoord.object.keyspace.Keyspace";
 
 /// The bytes of old versions above which a new object compacts its oldest revisions.
-const HISTORY_BYTES_DEFAULT: u64 = 128 << 20;
+pub const HISTORY_BYTES_DEFAULT: u64 = 128 << 20;
 
 /// The least time between a revision and its deletion by a compaction. Watchers and the readers of
 /// long results need it if a client compacts at once.
@@ -178,6 +178,12 @@ impl Object for Keyspace {
 
     fn sends_changes(&self) -> bool {
         true
+    }
+
+    fn removal_error(&self) -> Option<Exception> {
+        let words = "etcd's clients use this object, and its revision must not go back: empty it with \
+                     `__concoordinit__`, or first delete its settings with `configure`";
+        (!self.upkeep.settings.is_empty()).then(|| Exception::builtin("RuntimeError", words))
     }
 
     fn is_initial(&self) -> bool {

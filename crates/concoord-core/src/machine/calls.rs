@@ -95,7 +95,7 @@ pub(super) fn run(
                 (Operation::Remove, Some(class)) => {
                     let name = &call.object.name;
                     version1::object_rules::remove(at, objects, steps, class, name)
-                        .unwrap_or_else(|| Ok(remove(at, objects, class.name(), &call)))
+                        .unwrap_or_else(|| remove(at, objects, class.name(), &call))
                 }
                 (Operation::ListObjects, _)
                     if let Some(page) = version1::object_rules::list(at.state, &arguments) =>
@@ -443,16 +443,22 @@ fn watch(
 }
 
 /// Deletes an object of this process. Returns whether it existed.
-fn remove(at: &mut Applying<'_>, objects: &mut Objects, class: &str, call: &Call) -> Value {
+fn remove(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    class: &str,
+    call: &Call,
+) -> Result<Value, Exception> {
     let name = ObjectName { class: class.into(), name: call.object.name.clone() };
     let Some(id) = at.state.find(&name) else {
         at.state.events.stop_publishing(&name);
-        return false.into();
+        return Ok(false.into());
     };
+    objects.removal_error(id).map_or(Ok(()), Err)?;
     let existed = objects.is_listed(at.state, id);
     at.record_call(class, call, Some(&outcome_of(Ok(existed))));
     objects.remove(at, id, &name);
-    existed.into()
+    Ok(existed.into())
 }
 
 /// Changes the quotas, and the limit of events.

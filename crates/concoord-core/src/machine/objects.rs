@@ -106,6 +106,10 @@ impl Objects {
         }
     }
 
+    pub(super) fn removal_error(&self, id: ObjectId) -> Option<Exception> {
+        self.get(Some(id))?.removal_error()
+    }
+
     /// Whether objects of that class send changes. Those of hosted classes do.
     pub(super) fn sends_changes(&self, class: FoundClass<'_>) -> bool {
         class.is_hosted() || self.fresh(class.name()).is_some_and(|object| object.sends_changes())

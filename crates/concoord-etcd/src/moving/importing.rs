@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::api::{
     Empty, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Message,
-    RangeRequest, RangeResponse,
+    RangeRequest, RangeResponse, ResponseHeader,
 };
 use crate::fields::{Fields, Keywords};
 use crate::transport::{ClientError, Connection};
@@ -57,6 +57,9 @@ pub enum ImportError {
     /// Nothing has changed.
     #[error("the cluster has keys or leases already: add --replace to delete them")]
     NotEmpty,
+    /// Nothing has changed.
+    #[error("that URL belongs to this cluster itself, not to an etcd")]
+    SameCluster,
     /// A request to the source has failed.
     #[error("etcd: {0}")]
     Source(#[from] ClientError),
@@ -80,7 +83,10 @@ pub async fn import(
     target: &Client,
     replaces: bool,
 ) -> Result<Imported, ImportError> {
-    let copied_revision = revision_of(source).await?;
+    let ResponseHeader { revision: copied_revision, cluster_id, .. } = header_of(source).await?;
+    if target.status().await?.view.is_some_and(|view| view.cluster.0 == cluster_id) {
+        return Err(ImportError::SameCluster);
+    }
     let call = async |method, keywords: Keywords| target.call(method, &keywords.into()).await;
     let has_keys = call("__len__", Keywords::default()).await? != Value::Int(0);
     if has_keys || !Fields::from(call("leases", Keywords::default()).await?).0.is_empty() {
@@ -96,7 +102,7 @@ pub async fn import(
     let leases = copy_leases(source, target).await?;
     let mut imported = Imported { copied_revision, leases, ..Imported::default() };
     copy_keys(source, target, &mut imported).await?;
-    imported.source_revision = revision_of(source).await?;
+    imported.source_revision = header_of(source).await?.revision;
     imported.revision = advance(imported.source_revision).await?.to().unwrap_or(0);
     Ok(imported)
 }
@@ -111,11 +117,11 @@ async fn ask<T: Message>(
 }
 
 /// It asks for all keys, so that a lack of rights shows before anything changes.
-async fn revision_of(source: &Connection) -> Result<i64, ImportError> {
+async fn header_of(source: &Connection) -> Result<ResponseHeader, ImportError> {
     let all =
         RangeRequest { key: vec![0], range_end: vec![0], count_only: true, ..Default::default() };
     let response: RangeResponse = ask(source, "KV/Range", all).await?;
-    Ok(response.header.map_or(0, |header| header.revision))
+    Ok(response.header.unwrap_or_default())
 }
 
 /// Each lease starts with its whole time, so that its holder can move.

@@ -97,6 +97,9 @@ impl Stream<'_> {
         if request.key.is_empty() {
             request.key.push(0);
         }
+        if let Err(problem) = self.store.caller.read.check(&request.key, &request.range_end) {
+            self.store.audit(&problem, "watch").await;
+        }
         let id = match self.add(&request, facts.revision) {
             Ok(id) => id,
             Err(cancel_reason) => {

@@ -47,7 +47,7 @@ pub enum ClientError {
     #[error(transparent)]
     Connect(#[from] io::Error),
     /// The connection has failed. The request may have run.
-    #[error("the connection has failed: {0}")]
+    #[error("the connection has failed ({0}). A server with TLS needs https, and perhaps --cert")]
     Http(#[from] hyper::Error),
     /// The server has answered with an error.
     #[error("{}", .0.message())]
@@ -64,7 +64,7 @@ impl Connection {
         let url: Uri = url.parse().map_err(|_| invalid())?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         if url.scheme_str().is_some_and(|given| given != scheme) {
-            return Err(ClientError::Url("a URL begins with http, or with https and --cacert"));
+            return Err(ClientError::Url("https needs --cacert, and http must not have it"));
         }
         let authority = url.authority().ok_or_else(invalid)?;
         let host = authority.host().trim_matches(['[', ']']);

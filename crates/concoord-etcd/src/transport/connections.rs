@@ -1,13 +1,13 @@
 //! Accepts connections, and limits them.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::Request;
 use hyper::body::Incoming;
@@ -23,6 +23,7 @@ use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
+use super::authority::WithValidAuthority;
 use super::replies::Response;
 use super::tls::{ServerTls, common_name};
 use crate::budget::{Budget, CONNECTION_BYTES, Charge};
@@ -45,6 +46,9 @@ const HEAD_BYTES_MAX: u32 = 32 << 10;
 
 /// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
 const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a refused certificate is logged at most.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
@@ -135,7 +139,8 @@ async fn serve_socket(
     let stream: Box<dyn Socket> = match tls {
         None => Box::new(stream),
         Some(tls) => {
-            let stream = tls.accept(stream).await?;
+            let stream =
+                tls.accept(stream).await.inspect_err(|it| report_handshake(peer.ip, it))?;
             if let Some([own, ..]) = stream.get_ref().1.peer_certificates() {
                 peer.certificate_name.get_or_init(|| common_name(own));
             }
@@ -149,7 +154,25 @@ async fn serve_socket(
     let mut builder = Builder::new(OnThisThread);
     builder.http1().max_buf_size(HEAD_BYTES_MAX as usize);
     builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
-    builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+    builder
+        .serve_connection(TokioIo::new(WithValidAuthority::new(stream)), service)
+        .await
+        .map_err(io::Error::other)
+}
+
+/// Logs why a client's certificate was refused: the client shows only a timeout.
+fn report_handshake(from: IpAddr, error: &io::Error) {
+    thread_local!(static REPORTED_AT: Cell<Option<Instant>> = const { Cell::new(None) });
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    if let Some(rustls::Error::InvalidCertificate(cause)) = cause
+        && REPORTED_AT.get().is_none_or(|at| at.elapsed() > REPORT_INTERVAL)
+    {
+        REPORTED_AT.set(Some(Instant::now()));
+        tracing::warn!(
+            "--etcd: the certificate of {from} is refused ({cause}). It must be of X.509 version 3, \
+             and signed by an authority of --etcd-trusted-ca-file"
+        );
+    }
 }
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}

@@ -133,6 +133,7 @@ pub fn decode_for_fuzzing(bytes: &[u8]) {
         message.write(&mut text, &[]);
         assert_eq!(decode::<T>(Encoding::Json, text.as_bytes()).ok(), Some(message));
     }
+    super::authority::filter_for_fuzzing(bytes);
     let mut splitter = JsonSplitter { buffer: bytes.into(), ..JsonSplitter::default() };
     let json = std::iter::from_fn(|| Some((Encoding::Json, splitter.next().ok()??)));
     for (encoding, bytes) in json.chain([(Encoding::Grpc, Bytes::copy_from_slice(bytes))]) {

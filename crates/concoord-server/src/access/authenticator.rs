@@ -114,6 +114,11 @@ impl Authenticator {
         })
     }
 
+    /// Records a request that a front end has refused.
+    pub(crate) fn record_refusal(&self, from: IpAddr, reason: &str) {
+        self.audit.refusal("request_refused", None, Source::Host(from), reason);
+    }
+
     fn verify(&self, token: &[u8]) -> Result<(Identity, PublicKey), AuthenticationError> {
         // A client that shares this key file may already use a key that was just added.
         self.keys.reload();

@@ -88,6 +88,12 @@ impl LocalReplica {
         checked.await?
     }
 
+    /// Adds a request that the front end has refused to the audit log.
+    pub async fn record_refusal(&self, from: IpAddr, reason: String) {
+        // A replica that has ended has no log.
+        drop(self.ask(move |_, authenticator| authenticator.record_refusal(from, &reason)).await);
+    }
+
     async fn ask<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&ReplicaHandle, &Authenticator) -> T + Send + 'static,

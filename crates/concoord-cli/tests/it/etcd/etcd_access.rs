@@ -5,7 +5,7 @@ use concoord_etcd::api::{
     HeaderResponse, LeaseId, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
     RoleRequest, TxnRequest, UserRequest, WatchCreateRequest,
 };
-use concoord_test::SOON;
+use concoord_test::{SOON, until};
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -24,7 +24,7 @@ async fn with_token(etcd: &Etcd, name: &str, rights: &[&str]) -> Etcd {
 
 #[tokio::test]
 async fn rights_hold_in_nested_transactions_watches_and_locks() {
-    let (_replica, address) = start(&Host::new(), 2379, &[]);
+    let (replica, address) = start(&Host::new(), 2379, &[]);
     let stranger = Etcd::connect(address).await;
     assert_eq!(stranger.range("a/1", "").await.unwrap_err(), NO_IDENTITY);
     assert!(stranger.clone().connection.authenticate("root", "guess").await.is_err());
@@ -65,6 +65,9 @@ async fn rights_hold_in_nested_transactions_watches_and_locks() {
     let compaction = CompactionRequest { revision: 1 };
     assert_eq!(etcd.call::<Empty>("KV/Compact", compaction).await.unwrap_err(), DENIED);
     assert_eq!(etcd.call::<Empty>("Maintenance/Snapshot", Empty {}).await.unwrap_err(), DENIED);
+    for refusal in ["wrong password", "app has no right for its PutRequest", "its watch"] {
+        until(refusal, || replica.log().contains(refusal));
+    }
 }
 
 #[tokio::test]

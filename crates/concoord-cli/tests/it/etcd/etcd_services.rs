@@ -108,4 +108,13 @@ async fn import_keeps_the_numbers_of_keys_and_never_lowers_the_revision() {
         seen = to.put("own", "").await;
         assert!(String::from_utf8(import(&[]).stderr).unwrap().contains("add --replace"));
     }
+    let (own, boot) = (format!("http://{}", to.address), target.address.to_string());
+    for (words, refusal) in [
+        (&["etcd", "import", &own, "--replace"][..], "this cluster itself"),
+        (&["objects", "remove", "Keyspace", "etcd"], "must not go back"),
+    ] {
+        let output = concoord(&[words, &["-b", &boot]].concat()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(refusal), "{output:?}");
+    }
+    assert_eq!(to.range("\0", "\0").await.unwrap().count, 31);
 }
