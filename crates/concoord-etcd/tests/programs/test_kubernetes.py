@@ -4,6 +4,7 @@ import json
 import ssl
 import threading
 
+import pytest
 from certificates import Authority
 from servers import BIN, Cluster, fetch, http, run, wait_for
 
@@ -25,6 +26,10 @@ DEPLOYMENT = {
 }
 
 
+@pytest.mark.skipif(
+    not (BIN / "kube-controller-manager").exists(),
+    reason="Kubernetes is not installed: `make test-etcd` needs micromamba to get it",
+)
 def test_deployment_stays_right_while_it_is_scaled_and_leaders_die(processes):
     authority = Authority(processes.folder)
     certificate, key = authority.issue("replica")
