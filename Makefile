@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture soak bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-durable compare-etcd compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture soak bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-etcd compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -25,11 +25,10 @@ help:
 	@echo 'make bench-export               memory of an export of 100,000 and 1,000,000 objects under load'
 	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
 	@echo 'make bench-sleeping-jobs        memory and speed with 100,000 and 1,000,000 sleeping jobs'
-	@echo 'make compare                    the same load on ConCoord, etcd and Redis; installs Debian packages'
-	@echo 'make compare-durable            the same, with all data on disk'
+	@echo 'make compare [BASE=REV]         tables and plots beside etcd, Valkey and another revision; as root, 12 minutes'
 	@echo 'make compare-etcd               one client of etcd on ConCoord and on etcd 3.5, on disk; 3 minutes'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
-	@echo 'make compare-revisions BASE=REV this checkout and another revision, in alternating rounds'
+	@echo 'make compare-revisions BASE=REV fail if any of ten loads is slower than on another revision'
 	@echo 'make compare-history            with and without the history, in alternating rounds'
 	@echo 'make clean                      delete the build and the virtual environment'
 
@@ -130,10 +129,8 @@ bench:
 	@scripts/bench
 
 compare:
-	@benches/compare/run
-
-compare-durable:
-	@benches/compare/run durable
+	@scripts/venv compare.txt
+	@.venv/bin/python scripts/compare.py $(if $(BASE),--base $(BASE)) $(OPTIONS)
 
 compare-etcd:
 	@benches/compare/run etcd $(OPTIONS)

@@ -21,7 +21,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
-from revisions import cpu_seconds, running_replicas
+from processes import cpu_seconds, running_replicas
 
 MAP = "concoord.object.map.Map"
 END = "end"

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from bench_transfers import CLASS, OPENING, SOURCE, ConCoord, run
-from revisions import running_replicas
+from processes import running_replicas
 
 FACTOR_MAX = 1.5
 

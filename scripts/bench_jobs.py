@@ -21,10 +21,10 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, NamedTuple
 
-from bench_state import MIB, memory_of
+from bench_state import MIB
 from bench_transfers import postgresql_programs, run, running_postgresql
 from job_programs.workload import HANGS
-from revisions import ROOT, TICKS, running_replicas
+from processes import ROOT, TICKS, memory_of, running_replicas
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

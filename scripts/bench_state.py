@@ -25,27 +25,17 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from hosted import Account
+from processes import memory_of
+
 import concoord
 import concoord.aio
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-SOURCE = """
-class Account:
-    def __init__(self):
-        self.owner, self.balance, self.bookings = "", 0, []
-
-    def open(self, owner, with_set):
-        self.owner = owner
-        self.bookings = [(day, day * 100) for day in range(10)]
-        if with_set:
-            self.tags = {"new", owner}
-
-    def deposit(self):
-        self.balance += 1
-"""
-CLASS = "accounts.Account"
+SOURCE = Path(__file__).with_name("hosted.py").read_text()
+CLASS = "hosted.Account"
 PROGRAM = (sys.executable, "-m", "concoord")
 TASKS = 200
 MIB = 1 << 20
@@ -80,7 +70,7 @@ class Cluster:
         self.folder, self._cache = folder, cache
         self.processes: list[subprocess.Popen[str]] = []
         self.addresses: list[str] = []
-        (folder / "accounts.py").write_text(SOURCE)
+        (folder / "hosted.py").write_text(SOURCE)
 
     @property
     def address(self) -> str:
@@ -145,18 +135,6 @@ def _served_at(process: subprocess.Popen[str]) -> str:
 def _end(process: subprocess.Popen[str]) -> None:
     process.kill()
     process.communicate()
-
-
-def memory_of(pid: int) -> int:
-    """Return the proportional set size of a process and its descendants."""
-    try:
-        lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-        tasks = Path(f"/proc/{pid}/task").glob("*/children")
-        children = [int(child) for task in tasks for child in task.read_text().split()]
-    except OSError:
-        return 0
-    own = sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
-    return own + sum(map(memory_of, children))
 
 
 class Run:
@@ -228,13 +206,13 @@ class Run:
         return self.figures
 
     def _upgrade(self) -> None:
-        (self.cluster.folder / "accounts.py").write_text(f"{SOURCE}\n# A new version.\n")
+        (self.cluster.folder / "hosted.py").write_text(f"{SOURCE}\n# A new version.\n")
         with self.measured("upgrade"):
             self.cluster.run("upgrade", CLASS)
 
     async def _fill(self) -> None:
         state, names = self.state, iter(range(self.state.count))
-        accounts = concoord.aio.proxy_for(_account_class())
+        accounts = concoord.aio.proxy_for(Account)
 
         async def fill(first: Any) -> None:
             for name in map(str, names):
@@ -254,7 +232,7 @@ class Run:
     def _measure_latencies(self) -> None:
         """Call objects that have not been loaded since the restart, and each of them again."""
         session = concoord.Session(self.cluster.address)
-        accounts: Any = concoord.proxy_for(_account_class())
+        accounts: Any = concoord.proxy_for(Account)
         times: dict[str, list[float]] = {"evicted": [], "cached": []}
         for name in random.sample(range(self.state.count), 500):
             account = accounts(name=str(name), session=session)
@@ -265,12 +243,6 @@ class Run:
         session.close()
         for kind, measured in times.items():
             self.figures[f"call, {kind} object, ms"] = statistics.median(measured) * 1000
-
-
-def _account_class() -> Any:
-    module: dict[str, Any] = {"__name__": "accounts"}
-    exec(SOURCE, module)  # noqa: S102 - the text above
-    return module["Account"]
 
 
 def call_until_told(address: str) -> None:

@@ -24,7 +24,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from revisions import running_replicas
+from processes import running_replicas
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from revisions import REPLICAS, ROOT, isolate_network
+from processes import REPLICAS, ROOT, isolate_network
 
 from concoord.exception import ConcoordError
 from concoord.proxy.jobs import Jobs

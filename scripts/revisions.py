@@ -12,8 +12,6 @@ processor time are less than `--least` times those before.
 from __future__ import annotations
 
 import argparse
-import contextlib
-import ctypes
 import json
 import os
 import shutil
@@ -22,24 +20,12 @@ import sys
 import tempfile
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from processes import ROOT, cpu_seconds, isolate_network, run, running_replicas
 
-ROOT = Path(__file__).resolve().parent.parent
-REPLICAS = 3
 COUNTER = "concoord.object.counter.Counter"
 HOSTED = "hosted.Counter"
-HOSTED_SOURCE = """
-class Counter:
-    value = 0
-
-    def increment(self):
-        self.value += 1
-"""
-TICKS = os.sysconf("SC_CLK_TCK")
-CLONE_NEWNET = 0x4000_0000  # <sched.h>
 
 
 class Load(NamedTuple):
@@ -121,59 +107,11 @@ def python_of(program: Path) -> Path:
     return program.with_suffix(".venv") / "bin" / "python"
 
 
-def run(*command: str) -> str:
-    """Run a command and return its output."""
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
-
-
-def isolate_network() -> bool:
-    """As root, move to a new network namespace: another cluster may use the same ports."""
-    if not shutil.which("ip") or ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
-        return False
-    run("ip", "link", "set", "lo", "up")
-    return True
-
-
-@contextlib.contextmanager
-def running_replicas(
-    program: Path,
-    python: Path,
-    class_name: str,
-    folder: str,
-    *options: str,
-    durable: bool,
-    count: int = REPLICAS,
-) -> Iterator[tuple[str, list[subprocess.Popen[str]]]]:
-    """Run replicas in a folder. Yield their addresses and their processes."""
-    replicas: list[subprocess.Popen[str]] = []
-    addresses: list[str] = []
-    try:
-        for number in range(count):
-            command = [str(program), "replica", "-a", "127.0.0.1", "-o", class_name]
-            command += ["--python", str(python), *options]
-            command += ["-b", addresses[0]] if addresses else []
-            command += ["--data-dir", f"{folder}/{number}"] if durable else []
-            replica = subprocess.Popen(
-                command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=folder
-            )
-            replicas.append(replica)
-            assert replica.stdout is not None
-            addresses.append(replica.stdout.readline().split()[0].removeprefix("REPLICA-"))
-        yield ",".join(addresses), replicas
-    finally:
-        for replica in replicas:
-            replica.kill()
-        for replica in replicas:
-            replica.wait()
-            if replica.stdout is not None:
-                replica.stdout.close()
-
-
 def measure(variant: Variant, load: Load, seconds: float) -> Figures:
     """Start replicas, put them under a load, and stop them."""
     _, program, python, options = variant
     with tempfile.TemporaryDirectory(prefix="data-", dir=program.parent) as folder:
-        Path(folder, "hosted.py").write_text(HOSTED_SOURCE)
+        shutil.copy(ROOT / "scripts/hosted.py", folder)
         with running_replicas(
             program, python, load.object, folder, *options, durable=load.durable
         ) as (address, replicas):
@@ -182,19 +120,6 @@ def measure(variant: Variant, load: Load, seconds: float) -> Figures:
             result = json.loads(run(str(program), "bench", "--json", *words))
             used = cpu_seconds(replicas) - before
     return Figures(result["calls_per_second"], used / result["calls"] * 1e6)
-
-
-def cpu_seconds(replicas: list[subprocess.Popen[str]]) -> float:
-    """Return the processor time of the replicas and their workers, user and system."""
-    ticks = 0
-    lists = [it for each in replicas for it in Path(f"/proc/{each.pid}/task").glob("*/children")]
-    workers = [pid for path in lists for pid in path.read_text().split()]
-    for pid in [*(replica.pid for replica in replicas), *workers]:
-        # The second field is the name of the program, in parentheses. It may contain spaces, so
-        # count the fields after it.
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / TICKS
 
 
 def variants_of(options: argparse.Namespace) -> tuple[Variant, Variant]:

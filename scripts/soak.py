@@ -23,7 +23,7 @@ from pathlib import Path
 from bench_jobs import PROGRAMS, cpu_seconds
 from bench_transfers import run
 from jobs_under_faults import ADDRESS, PORTS, Processes, metrics
-from revisions import isolate_network
+from processes import isolate_network
 from soak_parts.clients import Holders, JobRuns, Transfers, repeated
 from soak_parts.etcd import PORT_OFFSET, Leases, Swaps
 from soak_parts.threads import CheckError, Threads, require, wait_until

@@ -26,20 +26,15 @@ pub enum System {
     EtcdApi,
     /// Three members. etcd always writes a log, so in memory it uses a memory file system.
     Etcd,
-    /// One process without replicas; in memory it has no log. It is a reference for speed only.
-    Redis,
     /// Three servers, only for the comparison of locks. They always write a log, like etcd.
     ZooKeeper,
 }
 
 impl System {
-    pub const ALL: [Self; 3] = [Self::ConCoord, Self::Etcd, Self::Redis];
-
     pub const fn name(self) -> &'static str {
         match self {
             Self::ConCoord | Self::EtcdApi => "ConCoord",
             Self::Etcd => "etcd",
-            Self::Redis => "Redis",
             Self::ZooKeeper => "ZooKeeper",
         }
     }
@@ -84,7 +79,6 @@ impl Cluster {
                 (places.to_vec(), concoord(&programs.concoord, data, &places).await?.1)
             }
             System::Etcd => etcd(&programs.etcd, folder.path())?,
-            System::Redis => redis(folder.path(), place.durable)?,
             System::ZooKeeper => zookeeper(folder.path())?,
         };
         let endpoints = Endpoints { system, places };
@@ -117,33 +111,15 @@ impl Endpoints {
         }
     }
 
-    /// Returns the position of the leader.
+    /// Returns the position of the leader. The endpoints must serve etcd's API.
     pub async fn leader(&self) -> Result<usize> {
-        let leader = match self.system {
-            System::ConCoord => {
-                let options = concoord::Options::default();
-                let client =
-                    concoord::tokio::Client::connect(&self.places.join(","), options).await?;
-                let status = client.status().await?;
-                let view = status.view.context("the replica has joined")?;
-                let leader = status.leader.and_then(|id| view.member(id)).context("one leads")?;
-                leader.address.to_string()
-            }
-            System::Etcd | System::EtcdApi => self.etcd_leader().await?,
-            System::Redis | System::ZooKeeper => bail!("its failover is not compared"),
-        };
-        self.places.iter().position(|place| *place == leader).context("the leader is known")
-    }
-
-    async fn etcd_leader(&self) -> Result<String> {
-        for place in &self.places {
-            let mut client = etcd_client::Client::connect([place], None).await?;
-            let status = client.status().await?;
+        for (nth, place) in self.places.iter().enumerate() {
+            let status = etcd_client::Client::connect([place], None).await?.status().await?;
             if status.header().is_some_and(|header| header.member_id() == status.leader()) {
-                return Ok(place.clone());
+                return Ok(nth);
             }
         }
-        bail!("etcd has no leader")
+        bail!("there is no leader")
     }
 }
 
@@ -242,17 +218,4 @@ fn zookeeper(folder: &Path) -> Result<(Vec<String>, Vec<Child>)> {
         processes.push(command.spawn().context("java")?);
     }
     Ok((ports[..3].iter().map(|port| format!("127.0.0.1:{port}")).collect(), processes))
-}
-
-fn redis(folder: &Path, durable: bool) -> Result<(Vec<String>, Vec<Child>)> {
-    let socket = std::path::absolute(folder.join("socket"))?.display().to_string();
-    let mut command = quiet("redis-server");
-    command.args(["--port", "0", "--unixsocket", &socket, "--save", ""]);
-    let log = if durable {
-        ["--appendonly", "yes", "--appendfsync", "always"]
-    } else {
-        ["--appendonly", "no", "--appendfsync", "no"]
-    };
-    command.args(log).arg("--dir").arg(folder);
-    Ok((vec![socket], vec![command.spawn().context("redis-server")?]))
 }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use concoord::{Arguments, CallOptions, ObjectName, Value};
 use etcd_client::LockOptions;
 use serde_json::json;
@@ -128,7 +128,6 @@ impl Locker {
                 let lease = client.lease_client().grant(LEASE_SECONDS, None).await?;
                 Self::Etcd(Box::new(client.lock_client()), lease.id())
             }
-            Client::Redis(_) => bail!("a lone Redis has no lock"),
         })
     }
 

@@ -2,12 +2,10 @@
 
 use std::cell::RefCell;
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -21,13 +19,6 @@ use crate::cluster::{Cluster, Endpoints, Place, Programs, System};
 
 /// How long the load runs before it is measured.
 pub const WARM_UP: Duration = Duration::from_millis(500);
-
-/// The call of a load.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Call {
-    Increment,
-    Put,
-}
 
 /// The result of a load.
 pub struct Load {
@@ -49,27 +40,6 @@ impl Load {
             "failed": self.failed,
         })
     }
-}
-
-/// Runs clients that share the connections, as the tasks of one program do.
-pub async fn load(
-    cluster: &Cluster,
-    call: Call,
-    clients: usize,
-    connections: usize,
-    length: Duration,
-) -> Result<Load> {
-    let mut connected = Vec::new();
-    for nth in 0..connections {
-        connected.push(Client::connect(&cluster.endpoints, nth).await?);
-    }
-    let caller = |mut client: Client| {
-        async move || match call {
-            Call::Increment => client.increment().await,
-            Call::Put => client.put().await,
-        }
-    };
-    closed_loop(cluster, connected.iter().cycle().take(clients).cloned().map(caller), length).await
 }
 
 /// Runs callers in a closed loop: each one sends its next call after the reply.
@@ -171,7 +141,7 @@ async fn call_on(
 }
 
 /// Creates a histogram for up to one minute in nanoseconds.
-fn histogram() -> Result<Histogram<u64>> {
+pub fn histogram() -> Result<Histogram<u64>> {
     Ok(Histogram::new_with_bounds(1, 60_000_000_000, 3)?)
 }
 
@@ -212,43 +182,6 @@ pub fn sync_p50_us(folder: &Path) -> Result<f64> {
     Ok(times.value_at_quantile(0.5) as f64 / 1000.0)
 }
 
-/// Measures three such writes at the same time, until two of them are done. Returns the median in
-/// µs. This is the minimum if three replicas share the disk.
-pub fn quorum_sync_p50_us(folder: &Path) -> Result<f64> {
-    let start = &Barrier::new(3);
-    let write = |file: File| {
-        move || -> Result<Vec<(Instant, Instant)>> {
-            (0..SYNCS)
-                .map(|round| {
-                    start.wait();
-                    let begin = Instant::now();
-                    // On an error, continue, so that the others don't wait at the barrier for ever.
-                    let written = write_and_sync(&file, round);
-                    Ok((begin, written.map(|()| Instant::now())?))
-                })
-                .collect::<Vec<Result<_>>>()
-                .into_iter()
-                .collect()
-        }
-    };
-    let files = [zeros(folder)?, zeros(folder)?, zeros(folder)?];
-    let writers = std::thread::scope(|scope| {
-        let threads = files.map(|file| scope.spawn(write(file)));
-        threads.map(|thread| thread.join().expect("a writer does not panic"))
-    });
-    let [first, second, third] = writers;
-    let (first, second, third) = (first?, second?, third?);
-    let mut times = histogram()?;
-    for ((first, second), third) in first.into_iter().zip(second).zip(third) {
-        let (begins, mut ends) = ([first.0, second.0, third.0], [first.1, second.1, third.1]);
-        ends.sort();
-        let begin = begins.into_iter().min().context("there are three")?;
-        let took = ends[1] - begin;
-        times.saturating_record(took.as_nanos().try_into().unwrap_or(u64::MAX));
-    }
-    Ok(times.value_at_quantile(0.5) as f64 / 1000.0)
-}
-
 const SYNCS: u64 = 1000;
 const BLOCK: usize = 4096;
 
@@ -263,29 +196,4 @@ fn zeros(folder: &Path) -> Result<File> {
 fn write_and_sync(file: &File, nth: u64) -> Result<()> {
     file.write_all_at(&[7; BLOCK], nth * BLOCK as u64)?;
     Ok(file.sync_data()?)
-}
-
-/// Measures a round trip of 64 bytes between two threads over the loopback interface. Returns the
-/// median in µs. No call can be faster.
-pub fn loopback_p50_us() -> Result<f64> {
-    const ROUNDS: usize = 20_000;
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let mut near = TcpStream::connect(listener.local_addr()?)?;
-    let (mut far, _) = listener.accept()?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
-    let echo = std::thread::spawn(move || {
-        let mut bytes = [0; 64];
-        while far.read_exact(&mut bytes).and_then(|()| far.write_all(&bytes)).is_ok() {}
-    });
-    let (mut times, mut bytes) = (histogram()?, [0; 64]);
-    for _ in 0..ROUNDS {
-        let start = Instant::now();
-        near.write_all(&bytes)?;
-        near.read_exact(&mut bytes)?;
-        times.saturating_record(start.elapsed().as_nanos().try_into().unwrap_or(u64::MAX));
-    }
-    drop(near);
-    echo.join().ok().context("the echo ends")?;
-    Ok(times.value_at_quantile(0.5) as f64 / 1000.0)
 }

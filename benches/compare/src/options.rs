@@ -7,12 +7,11 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::{Place, Programs};
 
-const USAGE: &str = "usage: compare memory|durable|locks|etcd JSON [--concoord PROGRAM] \
+const USAGE: &str = "usage: compare locks|etcd JSON [--concoord PROGRAM] \
                      [--etcd PROGRAM] [--seconds N] [--rounds N]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    Counters,
     Locks,
     EtcdApi,
 }
@@ -33,8 +32,6 @@ impl Options {
     pub fn parse() -> Result<Self> {
         let mut words = std::env::args().skip(1);
         let (mode, durable, seconds) = match words.next().as_deref() {
-            Some("memory") => (Mode::Counters, false, 3),
-            Some("durable") => (Mode::Counters, true, 3),
             Some("locks") => (Mode::Locks, false, 3),
             Some("etcd") => (Mode::EtcdApi, true, 2),
             _ => bail!(USAGE),
