@@ -30,6 +30,7 @@ use self::replica_process::ReplicaProcess;
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
+use super::parse::port_or_any;
 use super::runtime::runtime;
 use super::{address_options, gateway, python, replica, upgrade};
 
@@ -44,7 +45,7 @@ pub(crate) struct Options {
     #[arg(default_value = counter::CLASS, value_name = "CLASS")]
     classes: Vec<String>,
     /// Loopback port of the gateway and the console [default: 8140 if it is free]
-    #[arg(long)]
+    #[arg(long, value_parser = port_or_any)]
     port: Option<u16>,
     /// Let the pages of this site use the gateway, such as `http://localhost:5173`; may be repeated
     #[arg(long, value_name = "ORIGIN")]
@@ -52,6 +53,7 @@ pub(crate) struct Options {
     /// Also serve etcd's API, to anybody on this host, from this port on [default: 2379]
     #[cfg(feature = "etcd")]
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "2379")]
+    #[arg(value_parser = port_or_any)]
     etcd: Option<u16>,
     /// The Python in which the classes can be imported
     #[arg(long)]

@@ -39,7 +39,12 @@ pub(crate) fn with_clean_values(command: clap::Command) -> clap::Command {
 
 /// Parses a port other than 0.
 pub(crate) fn port(text: &str) -> Result<u16, &'static str> {
-    unquoted(text).parse().ok().filter(|port| *port > 0).ok_or("write a port from 1 to 65535")
+    port_or_any(text).ok().filter(|port| *port > 0).ok_or("write a port from 1 to 65535")
+}
+
+/// Parses a port, where 0 means any free one.
+pub(crate) fn port_or_any(text: &str) -> Result<u16, &'static str> {
+    unquoted(text).parse().or(Err("write a port up to 65535, or 0 for any free one"))
 }
 
 /// Parses how long to wait for others. With 0, a command tries once.
