@@ -829,7 +829,6 @@ class Keyspace:
     key outside of these prefixes.
     """
 
-    def __init__(self) -> None: ...
     @_call
     def __concoordinit__(self) -> None:
         """Delete all keys and leases. The revision does not go back."""

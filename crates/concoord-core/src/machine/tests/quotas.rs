@@ -93,7 +93,12 @@ fn each_built_in_method_that_stores_any_value_is_declared_to_add_data() {
             let takes_values = method.parameters.iter().any(|parameter| {
                 parameter.annotation.contains("object") || parameter.annotation.contains("Any")
             });
-            let adds = takes_values && !method.read_only && !exceptions.contains(&&*method.name);
+            let adds = if class == crate::builtin::keyspace::CLASS {
+                // Its values are bytes.
+                ["put", "txn", "grant", "load"].contains(&&*method.name)
+            } else {
+                takes_values && !method.read_only && !exceptions.contains(&&*method.name)
+            };
             let growth = declaration.growth(&method.name);
             assert_eq!(growth == Growth::Always, adds, "{class}.{}", method.name);
         }
