@@ -67,7 +67,10 @@ def test_no_public_parameter_takes_only_a_number_of_seconds():
         for file in root.glob(pattern)
         # The hosted class gets numbers from its proxy.
         if file != root / "object/ratelimiter.py"
-        for function in ast.walk(ast.parse(file.read_text()))
+        for definition in ast.parse(file.read_text()).body
+        # As in etcd, its leases are ids and it counts in revisions and whole seconds.
+        if getattr(definition, "name", None) != "Keyspace"
+        for function in ast.walk(definition)
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
         if not function.name.startswith("_") or function.name.endswith("__")
         for parameter in function.args.args + function.args.kwonlyargs

@@ -201,7 +201,8 @@ def test_durations_and_times_are_read_as_people_write_them(api: Api) -> None:
     api.ask("POST", "call/Counter/increment?name=timed")
     earlier = datetime.now(timezone(timedelta(hours=2))) - timedelta(hours=1)
     for time in "1h30m", "1.5h", "2d", "1.5 days", earlier.isoformat():
-        assert api.ask("GET", f"history?name=timed&until={time}")["records"] == []
+        until = time.replace(" ", "%20")
+        assert api.ask("GET", f"history?name=timed&until={until}")["records"] == []
 
 
 def test_arguments_that_are_durations_take_units(api: Api, cluster: Cluster) -> None:

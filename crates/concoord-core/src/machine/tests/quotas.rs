@@ -93,7 +93,7 @@ fn each_built_in_method_that_stores_any_value_is_declared_to_add_data() {
             let takes_values = method.parameters.iter().any(|parameter| {
                 parameter.annotation.contains("object") || parameter.annotation.contains("Any")
             });
-            let adds = if class == crate::builtin::keyspace::CLASS {
+            let adds = if class == builtin::keyspace::CLASS {
                 // Its values are bytes.
                 ["put", "txn", "grant", "load"].contains(&&*method.name)
             } else {
