@@ -114,6 +114,11 @@ pub(crate) fn run(
 fn full_names(names: &[String]) -> Result<Vec<String>, Failure> {
     let mut classes = Vec::new();
     for name in names {
+        if name.parse::<u16>().is_ok() {
+            return Err(Failure::usage(format!(
+                "for a port, write --port {name} or --etcd={name}"
+            )));
+        }
         let class = Interfaces::default().resolve(name, Prefer::Nothing)?.to_owned();
         replica::check_spelling(&class)?;
         if !classes.contains(&class) {

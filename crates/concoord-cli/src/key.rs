@@ -235,7 +235,7 @@ fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
     let positional = vec![name.into(), wall_ms().into()];
     client.call(Operation::Revoke.method(), &Arguments { positional, keyword: Vec::new() })?;
     say(format!("all existing tokens of client {name} are revoked"));
-    note("Check the spelling: the cluster keeps no list of tokens, and accepts any name here.");
+    note("Check the spelling: this also succeeds for a name that no token has.");
     Ok(())
 }
 
@@ -374,6 +374,7 @@ mod tests {
             ("user.42", "%2E"),
             ("lock/*", "class Lock"),
             ("Product", "'Product/*'"),
+            ("Product.buy", "'Product/*.buy'"),
         ] {
             assert!(unexpected_meaning(pattern).unwrap().contains(advice), "{pattern}");
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord_core::builtin::keyspace::HISTORY_BYTES_DEFAULT;
+use concoord_protocol::quota::PerQuota;
 use concoord_server::LocalReplica;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -20,6 +21,10 @@ use crate::transport::{self, ServerTls};
 
 /// How often the front end checks its settings.
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The limits of old versions before and after the last change by a front end. Any other limit is
+/// an operator's.
+const FITTED_SETTING: &str = "fitted history limits";
 
 /// The configuration of a front end.
 pub struct EtcdConfig {
@@ -90,12 +95,22 @@ async fn keep_settings(cluster: &Cluster, url: &str) {
     }
 }
 
-/// Lowers the default limit of old versions, so that they alone fill no quota.
+/// Keeps the limit of old versions so low that they alone fill no quota, unless an operator has
+/// chosen it. The quota for memory counts more for a small version than the limit does.
 async fn fit_history(cluster: &Cluster, facts: &Facts) -> Result<(), Problem> {
-    let fitting = facts.quotas.map_or(u64::MAX, |it| it.limits.stored.min(it.limits.memory) / 4);
-    if facts.history_limit == HISTORY_BYTES_DEFAULT && fitting < HISTORY_BYTES_DEFAULT {
-        let size = Keywords::default().with("size", fitting);
-        cluster.connect("front end").await?.call("limit_history", &size.into()).await?;
+    let Some(PerQuota { stored, memory }) = facts.quotas.map(|it| it.limits) else { return Ok(()) };
+    let (limit, fitting) =
+        (facts.history_limit, HISTORY_BYTES_DEFAULT.min(stored / 4).min(memory / 8));
+    let mut fitted = facts.settings.get(FITTED_SETTING).into_iter().flat_map(|it| it.split(' '));
+    if limit != fitting
+        && (limit == HISTORY_BYTES_DEFAULT || fitted.any(|it| it.parse() == Ok(limit)))
+    {
+        let client = cluster.connect("front end").await?;
+        let setting = Keywords::default().with("name", FITTED_SETTING);
+        client
+            .call("configure", &setting.with("value", format!("{limit} {fitting}")).into())
+            .await?;
+        client.call("limit_history", &Keywords::default().with("size", fitting).into()).await?;
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Passes each request to its service.
 
-use std::any::type_name;
 use std::rc::Rc;
 
 use hyper::body::Incoming;
@@ -148,7 +147,7 @@ impl Router {
             if let Err(Problem::WrongPassword) = response {
                 self.cluster
                     .replica
-                    .record_refusal(peer.ip, "etcd's API: wrong password".into())
+                    .record_refusal(peer.ip, None, Problem::WrongPassword.to_string())
                     .await;
             }
             return Ok(encoding.answer(&response?, &budget));
@@ -159,10 +158,16 @@ impl Router {
                 let members = maintenance::member_list(&self.cluster).await?;
                 return Ok(encoding.answer(&members, &Budget::default()));
             }
+            Err(problem @ (Problem::NoIdentity | Problem::InvalidToken)) => {
+                let _charge = peer.charge_stranger()?;
+                self.cluster.replica.record_refusal(peer.ip, None, problem.to_string()).await;
+                return Err(problem);
+            }
             caller => caller?,
         };
         peer.admit(&caller.budget)?;
         let exchange = Exchange {
+            method,
             charge: caller.budget.reserve(REQUEST_BYTES)?,
             encoding,
             requests: Requests::new(encoding, body, &caller.budget),
@@ -197,7 +202,7 @@ impl Router {
         &self,
         service: &str,
         method: &str,
-        exchange: Exchange,
+        exchange: Exchange<'_>,
     ) -> Result<Response, Problem> {
         match (service, method) {
             ("Lease", "LeaseGrant") => exchange.unary(lease::grant).await,
@@ -236,7 +241,7 @@ impl Router {
         }
     }
 
-    async fn answer_auth(&self, method: &str, exchange: Exchange) -> Result<Response, Problem> {
+    async fn answer_auth(&self, method: &str, exchange: Exchange<'_>) -> Result<Response, Problem> {
         let change = async |store: &Store, names: &[&str], change| {
             auth::change_root((&self.access, store), names, change).await
         };
@@ -278,7 +283,8 @@ impl Router {
 }
 
 /// A request whose caller is known.
-struct Exchange {
+struct Exchange<'a> {
+    method: &'a str,
     store: Store,
     encoding: Encoding,
     requests: Requests,
@@ -287,7 +293,7 @@ struct Exchange {
     charge: Charge,
 }
 
-impl Exchange {
+impl Exchange<'_> {
     /// Answers with one message.
     async fn unary<T: Message, R: Message>(
         mut self,
@@ -300,9 +306,7 @@ impl Exchange {
         }
         let response = service(&self.store, request).await;
         if let Err(problem) = &response {
-            self.store
-                .audit(problem, type_name::<T>().rsplit(':').next().unwrap_or_default())
-                .await;
+            self.store.audit(problem, self.method).await;
         }
         Ok(self.encoding.answer(&response?, &self.store.caller.budget))
     }
@@ -322,7 +326,8 @@ impl Exchange {
         self,
         service: impl AsyncFnOnce(&Store, Requests, &Replies) -> Result<(), Problem> + 'static,
     ) -> Response {
-        let Self { store, encoding, requests, needs_leader, charge } = self;
+        let Self { method, store, encoding, requests, needs_leader, charge } = self;
+        let method = method.to_owned();
         let (response, replies) = encoding.stream(store.caller.budget.clone());
         spawn_local(async move {
             let _charge = charge;
@@ -331,7 +336,7 @@ impl Exchange {
                 () = replies.closed() => Ok(()),
             };
             if let Err(problem) = ended {
-                store.audit(&problem, "stream").await;
+                store.audit(&problem, &method).await;
                 replies.fail(problem).await;
             }
         });

@@ -43,8 +43,8 @@ impl Store {
     /// Adds a problem to the audit log, if it is a lack of rights.
     pub(crate) async fn audit(&self, problem: &Problem, method: &str) {
         if matches!(problem, Problem::Keyspace(KeyspaceError::PermissionDenied)) {
-            let reason = format!("etcd's API: {} has no right for its {method}", self.caller.name);
-            self.cluster.replica.record_refusal(self.from, reason).await;
+            let (name, reason) = (self.caller.name.clone(), format!("{problem}: {method}"));
+            self.cluster.replica.record_refusal(self.from, Some(name), reason).await;
         }
     }
 

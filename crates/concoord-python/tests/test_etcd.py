@@ -135,19 +135,23 @@ def test_bad_requests_get_the_cause(dev):
 
 
 def test_full_cluster_raises_the_alarm_and_still_deletes():
-    with replica("--etcd-anonymous", "--quota", "1MiB") as (_, url):
+    with replica("--etcd-anonymous", "--quota", "1MiB") as (cluster, url):
         keys = map(str, itertools.count())
         put = functools.partial(ask, url, "kv/put", value="x" * 500_000)
         refused = until(lambda: put(key=next(keys)).get("error"))
         assert refused == "etcdserver: mvcc: database space exceeded"
         assert ask(url, "maintenance/alarm")["alarms"][0]["alarm"] == "NOSPACE"
         assert httpx.get(f"{url}/health").status_code == 503
-        assert httpx.get(f"{url}/health?exclude=NOSPACE").status_code == 200
+        for query in "exclude=NOSPACE", "serializable=true&exclude=NOSPACE":
+            assert httpx.get(f"{url}/health?{query}").status_code == 200
         deletion = {"request_delete_range": {"key": "AA==", "range_end": "AA=="}}
         assert ask(url, "kv/txn", success=[deletion])["succeeded"]
         # The old versions exceed a quarter of the quota, so they go without a compaction.
         until(lambda: "alarms" not in ask(url, "maintenance/alarm"))
         assert "error" not in ask(url, "kv/put", key="a")
+        run("quota", "--quota", "40MiB", "-b", cluster.bootstrap)
+        with contextlib.closing(Keyspace(cluster.bootstrap, name="etcd")) as keyspace:
+            until(lambda: keyspace.info()["history_limit"] == 10 * 2**20)
 
 
 def test_certificate_has_the_rights_of_its_common_name(tmp_path):

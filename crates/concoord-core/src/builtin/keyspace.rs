@@ -181,8 +181,8 @@ impl Object for Keyspace {
     }
 
     fn removal_error(&self) -> Option<Exception> {
-        let words = "etcd's clients use this object, and its revision must not go back: empty it with \
-                     `__concoordinit__`, or first delete its settings with `configure`";
+        let words = "etcd's clients use this object, and its revision must not go back: empty it \
+                     with `__concoordinit__` instead";
         (!self.upkeep.settings.is_empty()).then(|| Exception::builtin("RuntimeError", words))
     }
 

@@ -63,6 +63,9 @@ pub enum ImportError {
     /// A request to the source has failed.
     #[error("etcd: {0}")]
     Source(#[from] ClientError),
+    /// The first request has failed.
+    #[error("etcd has closed the connection. If it uses TLS, it needs https, and perhaps --cert")]
+    Unreachable,
     /// The source has not answered.
     #[error("etcd has not answered within {TIMEOUT:?}")]
     Silent,
@@ -83,7 +86,14 @@ pub async fn import(
     target: &Client,
     replaces: bool,
 ) -> Result<Imported, ImportError> {
-    let ResponseHeader { revision: copied_revision, cluster_id, .. } = header_of(source).await?;
+    let ResponseHeader { revision: copied_revision, cluster_id, .. } =
+        header_of(source).await.map_err(|error| {
+            if let ImportError::Source(ClientError::Http(_)) = error {
+                ImportError::Unreachable
+            } else {
+                error
+            }
+        })?;
     if target.status().await?.view.is_some_and(|view| view.cluster.0 == cluster_id) {
         return Err(ImportError::SameCluster);
     }

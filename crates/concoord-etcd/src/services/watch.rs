@@ -98,7 +98,7 @@ impl Stream<'_> {
             request.key.push(0);
         }
         if let Err(problem) = self.store.caller.read.check(&request.key, &request.range_end) {
-            self.store.audit(&problem, "watch").await;
+            self.store.audit(&problem, "Watch/Watch").await;
         }
         let id = match self.add(&request, facts.revision) {
             Ok(id) => id,

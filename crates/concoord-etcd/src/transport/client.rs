@@ -47,7 +47,7 @@ pub enum ClientError {
     #[error(transparent)]
     Connect(#[from] io::Error),
     /// The connection has failed. The request may have run.
-    #[error("the connection has failed ({0}). A server with TLS needs https, and perhaps --cert")]
+    #[error("the connection has failed: {0}")]
     Http(#[from] hyper::Error),
     /// The server has answered with an error.
     #[error("{}", .0.message())]

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 
 use concoord_auth::{
-    Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, Token, TokenError, User, announced_bytes,
+    Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, Rights, Token, TokenError, User,
+    announced_bytes,
 };
 use concoord_protocol::message::Welcome;
 use jiff::Timestamp;
@@ -115,8 +116,10 @@ impl Authenticator {
     }
 
     /// Records a request that a front end has refused.
-    pub(crate) fn record_refusal(&self, from: IpAddr, reason: &str) {
-        self.audit.refusal("request_refused", None, Source::Host(from), reason);
+    pub(crate) fn record_refusal(&self, from: IpAddr, name: Option<String>, reason: &str) {
+        let rights = Rights::default();
+        let client = name.map(|name| Identity::Client { name, rights, issued: None, until: None });
+        self.audit.refusal("request_refused", client.as_ref(), Source::Host(from), reason);
     }
 
     fn verify(&self, token: &[u8]) -> Result<(Identity, PublicKey), AuthenticationError> {

@@ -88,10 +88,13 @@ impl LocalReplica {
         checked.await?
     }
 
-    /// Adds a request that the front end has refused to the audit log.
-    pub async fn record_refusal(&self, from: IpAddr, reason: String) {
+    /// Adds a request that the front end has refused to the audit log, with the name of its client.
+    pub async fn record_refusal(&self, from: IpAddr, client: Option<String>, reason: String) {
         // A replica that has ended has no log.
-        drop(self.ask(move |_, authenticator| authenticator.record_refusal(from, &reason)).await);
+        drop(
+            self.ask(move |_, authenticator| authenticator.record_refusal(from, client, &reason))
+                .await,
+        );
     }
 
     async fn ask<T: Send + 'static>(

@@ -65,7 +65,9 @@ async fn rights_hold_in_nested_transactions_watches_and_locks() {
     let compaction = CompactionRequest { revision: 1 };
     assert_eq!(etcd.call::<Empty>("KV/Compact", compaction).await.unwrap_err(), DENIED);
     assert_eq!(etcd.call::<Empty>("Maintenance/Snapshot", Empty {}).await.unwrap_err(), DENIED);
-    for refusal in ["wrong password", "app has no right for its PutRequest", "its watch"] {
+    for refusal in
+        [NO_IDENTITY, "or password", "client app", "denied: KV/Put", "denied: Watch/Watch"]
+    {
         until(refusal, || replica.log().contains(refusal));
     }
 }

@@ -17,7 +17,7 @@ const WORK_MAX: usize = 2_000_000;
 /// How many times the keys of a sorted range count.
 const SORT_PASSES: usize = 8;
 
-/// How many times a put counts that stores the old value again. That allows 16 MiB of them.
+/// How many times a put counts that stores the old value again. That allows 15 MiB of them.
 const COPY_WEIGHT: usize = 128;
 
 pub(super) enum KeyPlan {

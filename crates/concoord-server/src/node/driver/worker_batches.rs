@@ -1,7 +1,7 @@
 //! Collects the steps for the worker while no client waits for them.
 //!
 //! To wake a worker takes more processor time than most calls. A follower without clients only has
-//! to keep up, so it passes its steps on once per tick. For the replica that is a slow worker.
+//! to keep up, so it passes its steps on once per tick. The core only sees later answers.
 
 use concoord_core::replica::WorkerAction;
 
