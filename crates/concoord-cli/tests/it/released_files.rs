@@ -28,9 +28,9 @@ fn data_folders_and_backups_of_all_versions_are_served() {
         );
         let path = |name: &str| folder.path().join(name).display().to_string();
         let host = Host::new();
-        for replica in [
-            host.start(&["--data-dir", &path("data")]),
-            host.restore(&path("backup"), &["--trust"]),
+        for (replica, printed) in [
+            (host.start(&["--data-dir", &path("data")]), "printed-data"),
+            (host.restore(&path("backup"), &["--trust"]), "printed-backup"),
         ] {
             let address = replica.address.to_string();
             assert_eq!(client(&address, SOON).getvalue().unwrap(), 42);
@@ -42,6 +42,17 @@ fn data_folders_and_backups_of_all_versions_are_served() {
                     .output()
                     .unwrap();
                 assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
+            }
+            if version == 1 {
+                continue;
+            }
+            // Each line has the words of a command and a part of its output.
+            for line in fs::read_to_string(path(printed)).unwrap().lines() {
+                let (words, part) = line.rsplit_once('\t').unwrap();
+                let words: Vec<&str> = words.split('\t').collect();
+                let output = concoord(&words).args(["-b", &address]).output().unwrap();
+                let text = String::from_utf8_lossy(&output.stdout);
+                assert!(text.contains(part), "{line}: {output:?}");
             }
         }
     }
