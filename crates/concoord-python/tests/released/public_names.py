@@ -51,12 +51,16 @@ JSON_COMMANDS = [
     "call get --class Counter -b BOOT",
     "call get_nowait --class Queue -b BOOT",
     "check impure.Impure",
+    "classes -b BOOT",
     "key list",
     "locks -b BOOT",
     "members -b BOOT",
     "objects -b BOOT",
+    "objects exists Lock missing -b BOOT",
+    "objects history Lock held --limit 1 -b BOOT",
     "objects remove Counter -b BOOT",
     "objects show Lock held -b BOOT",
+    "quota -b BOOT",
     "snapshot show backup",
     "status -b BOOT",
 ]
@@ -278,7 +282,9 @@ def served_names(replicas: Replicas) -> dict[str, Names]:
         done = replicas.attempt(*(places.get(word, word) for word in command.split()))
         codes[f"concoord {command}"] = [str(done.returncode)]
         if command.endswith("--json"):
-            keys[f"concoord {command}"] = sorted(set(_keys(json.loads(done.stdout))))
+            # Some keys are addresses.
+            printed = json.loads(done.stdout.replace(boot, "BOOT"))
+            keys[f"concoord {command}"] = sorted(set(_keys(printed)))
     return {
         "environment": {"concoord lock": sorted(set(variables) - set(replicas.environment))},
         "exit codes": codes,

@@ -1,4 +1,4 @@
-"""Each public name of release 2.0 still exists. `public_names.py` says what counts."""
+"""Each public name of a release still exists. `public_names.py` says what counts."""
 
 from __future__ import annotations
 
@@ -6,28 +6,35 @@ import pytest
 from public_names import accepts, command_names, losses, parse, python_losses, served_names
 from replicas import HERE, Replicas
 
-RECORDED = parse((HERE / "2.0/names.txt").read_text())
+
+@pytest.fixture(params=["2.0", "2.1"])
+def recorded(request):
+    return parse((HERE / request.param / "names.txt").read_text())
 
 
-def test_commands_and_flags_remain():
-    assert list(losses(RECORDED["commands"], command_names())) == []
+@pytest.fixture(scope="module")
+def served(tmp_path_factory):
+    with Replicas(tmp_path_factory.mktemp("served")) as replicas:
+        return served_names(replicas)
+
+
+def test_commands_and_flags_remain(recorded):
+    assert list(losses(recorded["commands"], command_names())) == []
 
 
 @pytest.mark.parametrize("of_tooz", [False, True], ids=["package", "tooz"])
-def test_python_names_and_parameters_remain(of_tooz):
+def test_python_names_and_parameters_remain(recorded, of_tooz):
     if of_tooz:
         pytest.importorskip("tooz.coordination")
-    names = RECORDED["Python"].items()
+    names = recorded["Python"].items()
     names = {name: facts for name, facts in names if name.startswith("concoord.tooz") == of_tooz}
     assert names
     assert list(python_losses(names)) == []
 
 
-def test_routes_metrics_json_keys_variables_and_exit_codes_remain(tmp_path):
-    with Replicas(tmp_path) as replicas:
-        present = served_names(replicas)
-    assert RECORDED.keys() == {"commands", "Python", *present}
-    assert [loss for area in present for loss in losses(RECORDED[area], present[area])] == []
+def test_routes_metrics_json_keys_variables_and_exit_codes_remain(recorded, served):
+    assert recorded.keys() == {"commands", "Python", *served}
+    assert [loss for area in served for loss in losses(recorded[area], served[area])] == []
 
 
 def test_lost_names_and_new_requirements_are_reported():

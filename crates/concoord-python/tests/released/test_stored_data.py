@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import json
-import pickle
 import queue
 import random
 import re
 import runpy
 import shutil
 import signal
-import sys
-import tarfile
 import time
 from typing import TYPE_CHECKING
 
 import pytest
 from depot import Parcel, UnknownParcelError
 from readings import DAY, NAMES, Gateway, Objects, read_all, text
-from replicas import CLASSES, HERE, PATIENCE_SECONDS, THIS_BUILD, Replicas
+from replicas import CLASSES, HERE, PATIENCE_SECONDS, THIS_BUILD
+from stored import KEEP_SESSIONS, Stored, recorded_by
 
 import concoord
 from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError
@@ -32,74 +30,13 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.timeout(300)
 
-RECORDED = json.loads((HERE / "2.0/values.json").read_text(encoding="utf-8"))
+RECORDED = recorded_by("2.0")
 TOKENS = RECORDED["fencing_tokens"]
-KEEP_SESSIONS = ("--session-timeout", "600")
-
-# Stored code runs only on the minor version of Python that has written it. On any other, the
-# workers claim to be that version, so that the data folders are tested there, too.
-CLAIM_VERSION = """
-import collections, sys, types
-from concoord._host import fingerprint
-version = collections.namedtuple("Version", "major minor")(*{})
-fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
-"""
-
-
-class Stored(Replicas):
-    """A copy of the stored data. Its replicas get new addresses."""
-
-    def unpack(self) -> None:
-        with tarfile.open(HERE / "2.0/data.tar.xz") as archive:
-            # The files must keep their modes.
-            archive.extraction_filter = lambda member, _: member
-            archive.extractall(self.folder)
-        # The clock of this host may be behind the log, whose time would then stand still.
-        self.ahead_ms = max(0, RECORDED["written_ms"] - time.time_ns() // 1_000_000)
-        self.advance(0)
-        # At their Unix sockets, the replicas would not need the stored key.
-        self.environment["CONCOORD_FORCE_TLS"] = "1"
-
-    def use_stored_python(self) -> None:
-        if list(sys.version_info[:2]) != RECORDED["python"]:
-            (site := self.folder / "site").mkdir()
-            (site / "sitecustomize.py").write_text(CLAIM_VERSION.format(RECORDED["python"]))
-            self.environment["PYTHONPATH"] = str(site)
-
-    def restore(self, *options: str) -> None:
-        for name in "012":
-            shutil.rmtree(self.folder / name)
-        self.boot = self.addresses[0]
-        command = [*THIS_BUILD, "snapshot", "restore", "backup", *KEEP_SESSIONS, *options]
-        self.line_of(self.launch(0, *command))
-
-    def restart(self, *options: str) -> None:
-        numbers = list(self.processes)
-        for n in numbers:
-            self.stop(n, signal.SIGKILL)
-        self.start(numbers, THIS_BUILD, *options)
-
-    def advance(self, seconds: int) -> None:
-        self.ahead_ms += seconds * 1000
-        (self.folder / "clock.new").write_text(str(self.ahead_ms))
-        (self.folder / "clock.new").replace(self.folder / "clock")
-
-    def session(self) -> concoord.Session:
-        session = concoord.Session(self.boot)
-        self.callback(session.close)
-        return session
-
-    def open_gateway(self) -> Gateway:
-        return Gateway(self.gateway(), (self.folder / "writer.token").read_text())
-
-    def unpickle(self, name: str):
-        pickled = (self.folder / f"{name}.pickle").read_bytes()
-        return pickle.loads(pickled.replace(RECORDED["boot"].encode(), self.boot.encode()))
 
 
 @pytest.fixture
 def stored(tmp_path, monkeypatch) -> Iterator[Stored]:
-    with Stored(tmp_path) as stored:
+    with Stored(tmp_path, "2.0") as stored:
         stored.unpack()
         monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.key_file))
         yield stored

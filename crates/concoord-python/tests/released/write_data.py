@@ -174,6 +174,15 @@ def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
+def pack(folder: Path, recorded: dict, target: Path) -> None:
+    written = {"python": sys.version_info[:2], "written_ms": time.time_ns() // 1_000_000}
+    values = json.dumps(written | recorded, indent=1, ensure_ascii=False)
+    (target / "values.json").write_text(values + "\n")
+    with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
+        for path in [path for pattern in FILES for path in sorted(folder.glob(pattern))]:
+            archive.add(path, path.name, filter=without_owner)
+
+
 def write(replicas: Replicas, target: Path) -> None:
     folder, boot = replicas.folder, ("-b", replicas.boot)
     shutil.copy(HERE / "depot.py", folder)
@@ -209,8 +218,6 @@ def write(replicas: Replicas, target: Path) -> None:
     replicas.stop(0, signal.SIGKILL)
     turn_over(last, 2, 10)
     recorded = {
-        "python": sys.version_info[:2],
-        "written_ms": time.time_ns() // 1_000_000,
         "boot": replicas.boot,
         "members": members,
         "fencing_tokens": writer.tokens,
@@ -219,10 +226,7 @@ def write(replicas: Replicas, target: Path) -> None:
     }
     replicas.stop(1)
     replicas.stop(2)
-    (target / "values.json").write_text(json.dumps(recorded, indent=1, ensure_ascii=False) + "\n")
-    with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
-        for path in [path for pattern in FILES for path in sorted(folder.glob(pattern))]:
-            archive.add(path, path.name, filter=without_owner)
+    pack(folder, recorded, target)
 
 
 if __name__ == "__main__":

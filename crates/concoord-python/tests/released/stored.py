@@ -1,0 +1,90 @@
+"""Runs this build on the data that a release has written."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import shutil
+import signal
+import sys
+import tarfile
+import time
+from typing import TYPE_CHECKING, Any
+
+from readings import Gateway
+from replicas import HERE, THIS_BUILD, Replicas
+
+import concoord
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+KEEP_SESSIONS = ("--session-timeout", "600")
+
+# Stored code runs only on the minor version of Python that has written it. On any other, the
+# workers claim to be that version, so that the data folders are tested there, too.
+CLAIM_VERSION = """
+import collections, sys, types
+from concoord._host import fingerprint
+version = collections.namedtuple("Version", "major minor")(*{})
+fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
+"""
+
+
+def recorded_by(release: str) -> dict[str, Any]:
+    return json.loads((HERE / release / "values.json").read_text(encoding="utf-8"))
+
+
+class Stored(Replicas):
+    """A copy of the stored data. Its replicas get new addresses."""
+
+    def __init__(self, folder: Path, release: str) -> None:
+        super().__init__(folder)
+        self.release, self.recorded = release, recorded_by(release)
+
+    def unpack(self) -> None:
+        with tarfile.open(HERE / self.release / "data.tar.xz") as archive:
+            # The files must keep their modes.
+            archive.extraction_filter = lambda member, _: member
+            archive.extractall(self.folder)
+        # The clock of this host may be behind the log, whose time would then stand still.
+        self.ahead_ms = max(0, self.recorded["written_ms"] - time.time_ns() // 1_000_000)
+        self.advance(0)
+        # At their Unix sockets, the replicas would not need the stored key.
+        self.environment["CONCOORD_FORCE_TLS"] = "1"
+
+    def use_stored_python(self) -> None:
+        if list(sys.version_info[:2]) != self.recorded["python"]:
+            (site := self.folder / "site").mkdir()
+            (site / "sitecustomize.py").write_text(CLAIM_VERSION.format(self.recorded["python"]))
+            self.environment["PYTHONPATH"] = str(site)
+
+    def restore(self, *options: str) -> None:
+        for data in self.folder.glob("[012]"):
+            shutil.rmtree(data)
+        self.boot = self.addresses[0]
+        command = [*THIS_BUILD, "snapshot", "restore", "backup", *KEEP_SESSIONS, *options]
+        self.line_of(self.launch(0, *command))
+
+    def restart(self, *options: str) -> None:
+        numbers = list(self.processes)
+        for n in numbers:
+            self.stop(n, signal.SIGKILL)
+        self.start(numbers, THIS_BUILD, *options)
+
+    def advance(self, seconds: int) -> None:
+        self.ahead_ms += seconds * 1000
+        (self.folder / "clock.new").write_text(str(self.ahead_ms))
+        (self.folder / "clock.new").replace(self.folder / "clock")
+
+    def session(self) -> concoord.Session:
+        session = concoord.Session(self.boot)
+        self.callback(session.close)
+        return session
+
+    def open_gateway(self) -> Gateway:
+        return Gateway(self.gateway(), (self.folder / "writer.token").read_text())
+
+    def unpickle(self, name: str):
+        pickled = (self.folder / f"{name}.pickle").read_bytes()
+        return pickle.loads(pickled.replace(self.recorded["boot"].encode(), self.boot.encode()))

@@ -1,0 +1,127 @@
+"""Writes the records of hosted objects, jobs and schedules, as a release from 2.1 on stores them.
+
+    python write_records.py FOLDER
+
+Like `write_data.py`, but for one replica. `export.jsonl` gets the export of the backup.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from dispatch import Dispatch
+from readings import DAY, Gateway, text
+from replicas import HERE, THIS_BUILD, Replicas
+from write_data import ADDRESSES, VALUES, pack
+
+import concoord
+from concoord.proxy.jobs import Jobs
+from concoord.proxy.keyspace import Keyspace
+from concoord.proxy.map import Map
+from concoord.proxy.schedule import Schedule
+
+CLASSES = ["dispatch.Dispatch", "concoord.object.jobs.Jobs", "concoord.object.schedule.Schedule"]
+NAMES = ["in-store", "in-log"]
+"""The name of an object, job or schedule says where the data folder has its state."""
+
+DispatchProxy = concoord.proxy_for(Dispatch)
+
+
+def queue_of(session: concoord.Session, step_result: str) -> Jobs:
+    """Return the queue. The result of `deliver` shows which program has run its step."""
+    jobs = Jobs(session=session, name="deliveries")
+
+    @jobs.task
+    def deliver(job, parcel):
+        packed = job.step("pack", lambda: step_result)
+        job.sleep("travel", DAY)
+        return parcel, packed
+
+    @jobs.task
+    def report(job, name):
+        return name
+
+    return jobs
+
+
+def add_once(gateway: Gateway, name: str) -> object:
+    return gateway.ask("POST", f"call/Counter/add_and_get?name={name}", [2], Idempotency_Key=name)
+
+
+def read(session: concoord.Session, name: str, position: int) -> dict[str, str]:
+    """Return the values of one name that depend neither on the date nor on the readers."""
+    dispatch = DispatchProxy(session=session, name=name)
+    values = dispatch.contents()
+    del values["lost_sessions"]
+    with contextlib.closing(concoord.events(dispatch, after=position)) as events:
+        values["events"] = [(it.position, it.value) for it in (next(events), next(events))]
+    job = Jobs(session=session, name="deliveries").show(name)
+    values["job"] = [job[key] for key in ("id", "task", "state")]
+    rule = Schedule(session=session, name=name).rule()
+    values["rule"] = [rule.every, rule.catch_up, rule.queue, rule.task, rule.args]
+    return {key: text(value) for key, value in values.items()}
+
+
+def fill(replicas: Replicas, session: concoord.Session, name: str) -> dict[str, object]:
+    dispatch = DispatchProxy(session=session, name=name)
+    with contextlib.closing(concoord.events(dispatch)) as events:
+        position = events.position
+    parcel = dispatch.accept("first")
+    dispatch.accept("second")
+    dispatch.remind(DAY, "after a day")
+
+    jobs = queue_of(session, "by the release")
+    job = jobs.start("deliver", [parcel], id=name)
+    with jobs.worker():
+        replicas.until(lambda: job.status() == "sleeping")
+    schedule = Schedule(session=session, name=name)
+    schedule.set_rule(every=DAY, catch_up=False, task="report", queue="deliveries", args=[name])
+    return {
+        "position": position,
+        "result": text((parcel, "by the release")),
+        "scheduled_job": f"{name}@{schedule.next_due():%Y-%m-%dT%H:%M:%SZ}",
+        "values": read(session, name, position),
+    }
+
+
+def write(replicas: Replicas, target: Path) -> None:
+    boot = ("-b", replicas.boot)
+    for source in "depot.py", "dispatch.py":
+        shutil.copy(HERE / source, replicas.folder)
+    replicas.start([0], THIS_BUILD, *(f"-o{name}" for name in CLASSES))
+    replicas.run("key", "client", "writer", "--call", "*", "-o", "writer.token")
+    gateway = Gateway(replicas.gateway(), (replicas.folder / "writer.token").read_text())
+    recorded = {}
+    with contextlib.closing(concoord.Session(replicas.boot)) as session:
+        # For the export.
+        Map(session=session, name="values").update(dict(enumerate(VALUES)))
+        Map(session=session, name="expiring").put("key", "value", ttl=DAY)
+        Keyspace(session=session, name="etcd").put("key", "value")
+        for name in NAMES:
+            # A backup causes a checkpoint.
+            replicas.run("snapshot", "save", "backup", *boot)
+            recorded[name] = fill(replicas, session, name)
+            add_once(gateway, name)
+    replicas.stop(0, signal.SIGKILL)
+
+    # The backup comes from a copy, so that the last calls stay only in the log.
+    shutil.copytree(replicas.folder / "0", replicas.folder / "killed")
+    replicas.start([0], THIS_BUILD)
+    replicas.run("snapshot", "save", "backup", *boot)
+    replicas.stop(0)
+    shutil.rmtree(replicas.folder / "0")
+    (replicas.folder / "killed").rename(replicas.folder / "0")
+    (target / "export.jsonl").write_text(replicas.run("export", "--backup", "backup"))
+    pack(replicas.folder, recorded, target)
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as work, Replicas(Path(work), ADDRESSES[:1]) as running:
+        os.environ["CONCOORD_KEY_FILE"] = str(running.key_file)
+        write(running, Path(sys.argv[1]))
