@@ -123,11 +123,12 @@ def measure(system: System, rate: float, options: argparse.Namespace) -> Figures
             try:
                 if not readers.stdout.readline():
                     sys.exit(f"the readers of {system.name} did not start")
-                entries, used = committed(system, address), cpu_seconds(replicas)
+                pids = [replica.pid for replica in replicas]
+                entries, used = committed(system, address), cpu_seconds(pids)
                 command = [*this, "--write", address, str(rate), str(options.seconds)]
                 written = json.loads(subprocess.check_output(command))
                 got = json.loads(readers.stdout.readline())
-                used, entries = cpu_seconds(replicas) - used, committed(system, address) - entries
+                used, entries = cpu_seconds(pids) - used, committed(system, address) - entries
             finally:
                 readers.kill()
     delays, writes, delivered = got["delays"], written["writes"], got["delivered"]

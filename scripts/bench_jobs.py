@@ -24,12 +24,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from bench_state import MIB
 from bench_transfers import postgresql_programs, run, running_postgresql
 from job_programs.workload import HANGS
-from processes import ROOT, TICKS, memory_of, running_replicas
+from processes import JOB_PROGRAMS, ROOT, cpu_seconds, memory_of, running_replicas
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-PROGRAMS = ROOT / "scripts/job_programs"
 CLASS = "concoord.object.jobs.Jobs"
 DBOS = "dbos==3.9.0"
 
@@ -52,7 +51,11 @@ class System(contextlib.ExitStack):
         """Start no process yet."""
         super().__init__()
         self.name, self.servers, self._folder = name, servers, Path(folder)
-        self._environment = {**os.environ, "BENCH_ADDRESS": address, "PYTHONPATH": str(PROGRAMS)}
+        self._environment = {
+            **os.environ,
+            "BENCH_ADDRESS": address,
+            "PYTHONPATH": str(JOB_PROGRAMS),
+        }
         self._clients: dict[int, subprocess.Popen[str]] = {}
 
     def launch(self, *command: object) -> subprocess.Popen[str]:
@@ -80,7 +83,7 @@ class System(contextlib.ExitStack):
 
     def launch_starter(self, python: Path, program: str) -> None:
         """Start the process that follows the commands."""
-        self._starter = self.launch(python, PROGRAMS / program)
+        self._starter = self.launch(python, JOB_PROGRAMS / program)
 
     def command(self, line: str) -> None:
         """Let that process run a command of `workload.py`."""
@@ -90,10 +93,10 @@ class System(contextlib.ExitStack):
     def measure(self, jobs: int) -> Figures:
         """Start jobs, and wait until all are done."""
         groups = self.servers, list(self._clients)
-        before, start = [sum(map(cpu_seconds, group)) for group in groups], time.monotonic()
+        before, start = [cpu_seconds(group) for group in groups], time.monotonic()
         self.command(f"run {jobs}")
         seconds = time.monotonic() - start
-        used = (sum(map(cpu_seconds, it)) - was for it, was in zip(groups, before, strict=True))
+        used = (cpu_seconds(it) - was for it, was in zip(groups, before, strict=True))
         return Figures(jobs / seconds, *(each / jobs * 1000 for each in used))
 
     def take_over(self, patience: float) -> str:
@@ -126,17 +129,6 @@ def seconds_until(condition: Callable[[], object], patience: float) -> float | N
     return time.monotonic() - start
 
 
-def cpu_seconds(pid: int) -> float:
-    """Return the processor time of a process and its descendants, including those that ended."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        tasks = Path(f"/proc/{pid}/task").glob("*/children")
-        children = [int(child) for task in tasks for child in task.read_text().split()]
-    except OSError:
-        return 0
-    return sum(map(int, fields[11:15])) / TICKS + sum(map(cpu_seconds, children))
-
-
 @contextlib.contextmanager
 def running_concoord(options: argparse.Namespace, count: int) -> Iterator[System]:
     """Run so many durable replicas, and their clients."""
@@ -167,7 +159,7 @@ def running_dbos(options: argparse.Namespace) -> Iterator[System]:
     ):
         for number in range(options.workers):
             words = f"worker {number}", options.concurrency
-            system.await_line(system.launch(python, PROGRAMS / "with_dbos.py", *words))
+            system.await_line(system.launch(python, JOB_PROGRAMS / "with_dbos.py", *words))
         system.launch_starter(python, "with_dbos.py")
         yield system
 

@@ -15,28 +15,31 @@ import contextlib
 import itertools
 import os
 import random
-import re
 import signal
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from processes import REPLICAS, ROOT, isolate_network
+from job_checks import check_results, patiently
+from processes import (
+    ADDRESS,
+    JOB_PROGRAMS,
+    PORTS,
+    REPLICAS,
+    DurableReplicas,
+    isolate_network,
+    metrics,
+)
 
-from concoord.exception import ConcoordError
 from concoord.proxy.jobs import Jobs
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-
-PORTS = range(14000, 14000 + REPLICAS)
-ADDRESS = ",".join(f"127.0.0.1:{port}" for port in PORTS)
 
 FIRST_GROUP = 61_000
 """Each worker has its own group id, by which the packet filter cuts it off."""
@@ -48,48 +51,18 @@ STALL_SECONDS = 120
 """The run fails if no job ends for this time."""
 
 
-class Processes(contextlib.ExitStack):
+class Processes(DurableReplicas):
     """Durable replicas and job workers, and their faults."""
 
     def __init__(self, options: argparse.Namespace, folder: Path) -> None:
         """Start nothing yet."""
-        super().__init__()
-        self._options, self._folder = options, folder
-        self.replicas: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(options, folder)
         self.workers: dict[int, subprocess.Popen[bytes]] = {}
         self.deaths: dict[int, float] = {}
         """When each worker was killed, by its process id."""
         self.leader_deaths: list[float] = []
         self.elections: dict[int, float] = {}
         """When the leader of each term was first seen."""
-
-    def _launch(self, *words: object, **options: Any) -> subprocess.Popen[bytes]:
-        program, python = self._options.program.absolute(), self._options.python.absolute()
-        command = [str(word) for word in (program, *words, "--python", python)]
-        with (self._folder / f"{words[0]}.log").open("a") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self._folder, **options)
-        self.enter_context(process)
-        self.callback(process.kill)
-        return process
-
-    def replica_options(self, port: int) -> list[object]:
-        """Return further options of a replica."""
-        return []
-
-    def start_replica(self, port: int) -> None:
-        """Start a replica, and wait until it serves."""
-        words = ["-o", "concoord.object.jobs.Jobs", "-a", "127.0.0.1", "-p", port]
-        words += ["--data-dir", port, "--session-timeout", self._options.session_timeout]
-        words += self.replica_options(port)
-        self.replicas[port] = self._launch(
-            "replica", *words, *(["-b", ADDRESS] * bool(self.replicas))
-        )
-        while not metrics(port).get("concoord_ready"):
-            if self.replicas[port].poll() is not None:
-                sys.exit(
-                    f"a replica has ended:\n{(self._folder / 'replica.log').read_text()[-4000:]}"
-                )
-            time.sleep(0.1)
 
     def start_worker(self, number: int) -> None:
         """Start a worker."""
@@ -132,25 +105,6 @@ class Processes(contextlib.ExitStack):
 def nft(commands: str) -> None:
     """Change the packet filter."""
     subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)  # noqa: S607 - wherever it is
-
-
-def metrics(port: int) -> dict[str, int]:
-    """Return the integer metrics of a replica; none if it does not answer."""
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        with opener.open(f"http://127.0.0.1:{port}/metrics", timeout=1) as reply:
-            found = re.findall(r"^(\w+) (\d+)$", reply.read().decode(), re.MULTILINE)
-    except OSError:
-        return {}
-    return {name: int(value) for name, value in found}
-
-
-def patiently(call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-    """Repeat a call after an outage. On a busy machine, the session of this script may end, too."""
-    for _ in range(5):
-        with contextlib.suppress(ConcoordError):
-            return call(*args, **kwargs)
-    return call(*args, **kwargs)
 
 
 def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespace) -> None:
@@ -217,33 +171,6 @@ def await_end(jobs: Jobs, count: int, has_failed: Callable[[], bool]) -> None:
         time.sleep(0.5)
 
 
-def check_results(
-    jobs: Jobs, shown: list[dict[str, Any]], results: dict[str, list[int]], notes: Path
-) -> Iterator[str]:
-    """Yield what is wrong with the stored steps and results."""
-    noted = collections.defaultdict(list)
-    for line in notes.read_text().splitlines():
-        kind, job_id, step, token = line.split()
-        noted[kind, job_id, int(step)].append(int(token))
-    totals = patiently(jobs.counts)["totals"]
-    if not totals["started"] == totals["done"] == len(shown):
-        yield f"the queue counts {totals}"
-    for job in shown:
-        last, *stored = results[job["id"]]
-        if [it["token"] for it in job["attempts"] if it["outcome"] == "done"] != [last]:
-            yield f"job {job['id']} has the result of {last}: {job['attempts']}"
-        for step, token in enumerate(stored):
-            ran, got = (noted[kind, job["id"], step] for kind in ("ran", "got"))
-            if max(ran) != token or ran.count(token) != 1:
-                yield f"step {step} of job {job['id']} was stored by {token}, and ran with {ran}"
-            if set(got) != {token}:
-                yield f"step {step} of job {job['id']} has had the results {got}"
-    runs = sum(len(tokens) - 1 for (kind, *_), tokens in noted.items() if kind == "ran")
-    print(
-        f"{totals['lost']} attempts were lost, and {runs} steps ran again before they were stored"
-    )
-
-
 def check_takeovers(
     processes: Processes, shown: list[dict[str, Any]], limit: float
 ) -> Iterator[str]:
@@ -300,7 +227,7 @@ def main() -> None:
         sys.exit("this needs root and the command ip, for a network namespace")
     # The packet filter would not affect Unix sockets.
     os.environ.update(CONCOORD_FORCE_TLS="1", BENCH_ADDRESS=ADDRESS)
-    os.environ["PYTHONPATH"] = str(ROOT / "scripts/job_programs")
+    os.environ["PYTHONPATH"] = str(JOB_PROGRAMS)
     with (
         tempfile.TemporaryDirectory(prefix="concoord-", dir=options.folder.resolve()) as folder,
         Processes(options, Path(folder)) as processes,

@@ -1,20 +1,28 @@
-"""Starts the replicas of a benchmark, and reads what processes use. It needs Linux."""
+"""Starts the replicas of a benchmark or a test, and reads what processes use. It needs Linux."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
 import os
+import re
 import shutil
 import subprocess
+import sys
+import time
+import urllib.request
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    import argparse
+    from collections.abc import Iterable, Iterator, Sequence
 
 ROOT = Path(__file__).resolve().parent.parent
+JOB_PROGRAMS = ROOT / "scripts/job_programs"
 REPLICAS = 3
+PORTS = range(14000, 14000 + REPLICAS)
+ADDRESS = ",".join(f"127.0.0.1:{port}" for port in PORTS)
 TICKS = os.sysconf("SC_CLK_TCK")
 CLONE_NEWNET = 0x4000_0000  # <sched.h>
 
@@ -78,26 +86,83 @@ def running_replicas(
                 replica.stdout.close()
 
 
-def cpu_seconds(replicas: list[subprocess.Popen[str]]) -> float:
-    """Return the processor time of the replicas and their workers, user and system."""
-    ticks = 0
-    lists = [it for each in replicas for it in Path(f"/proc/{each.pid}/task").glob("*/children")]
-    workers = [pid for path in lists for pid in path.read_text().split()]
-    for pid in [*(replica.pid for replica in replicas), *workers]:
-        # The second field is the name of the program, in parentheses. It may contain spaces, so
-        # count the fields after it.
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / TICKS
+class DurableReplicas(contextlib.ExitStack):
+    """Replicas on `PORTS` that host jobs, and can be started again. All processes end with it."""
+
+    def __init__(self, options: argparse.Namespace, folder: Path) -> None:
+        """Start nothing yet."""
+        super().__init__()
+        self._options, self._folder = options, folder
+        self.replicas: dict[int, subprocess.Popen[bytes]] = {}
+
+    def _launch(self, *words: object, **options: Any) -> subprocess.Popen[bytes]:
+        program, python = self._options.program.absolute(), self._options.python.absolute()
+        command = [str(word) for word in (program, *words, "--python", python)]
+        with (self._folder / f"{words[0]}.log").open("a") as log:
+            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self._folder, **options)
+        self.enter_context(process)
+        self.callback(process.kill)
+        return process
+
+    def replica_options(self, port: int) -> list[object]:
+        """Return further options of a replica."""
+        return []
+
+    def start_replica(self, port: int) -> None:
+        """Start a replica, and wait until it serves."""
+        words = ["-o", "concoord.object.jobs.Jobs", "-a", "127.0.0.1", "-p", port]
+        words += ["--data-dir", port, "--session-timeout", self._options.session_timeout]
+        words += self.replica_options(port)
+        self.replicas[port] = self._launch(
+            "replica", *words, *(["-b", ADDRESS] * bool(self.replicas))
+        )
+        while not metrics(port).get("concoord_ready"):
+            if self.replicas[port].poll() is not None:
+                sys.exit(
+                    f"a replica has ended:\n{(self._folder / 'replica.log').read_text()[-4000:]}"
+                )
+            time.sleep(0.1)
+
+
+def metrics(port: int) -> dict[str, int]:
+    """Return the integer metrics of a replica; none if it does not answer."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://127.0.0.1:{port}/metrics", timeout=1) as reply:
+            found = re.findall(r"^(\w+) (\d+)$", reply.read().decode(), re.MULTILINE)
+    except OSError:
+        return {}
+    return {name: int(value) for name, value in found}
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the processes that a process has started."""
+    children: list[int] = []
+    # The process or one of its threads may end meanwhile.
+    with contextlib.suppress(OSError):
+        for task in list(Path(f"/proc/{pid}/task").iterdir()):
+            with contextlib.suppress(OSError):
+                children += map(int, (task / "children").read_text().split())
+    return children
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the processor time of processes and their descendants, including those that ended."""
+    seconds = 0.0
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            # The second field is the name of the program, in parentheses. It may contain spaces,
+            # so count the fields after it.
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            seconds += sum(map(int, fields[11:15])) / TICKS + cpu_seconds(children_of(pid))
+    return seconds
 
 
 def memory_of(pid: int) -> int:
     """Return the proportional set size of a process and its descendants."""
     try:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-        tasks = Path(f"/proc/{pid}/task").glob("*/children")
-        children = [int(child) for task in tasks for child in task.read_text().split()]
     except OSError:
         return 0
     own = sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
-    return own + sum(map(memory_of, children))
+    return own + sum(map(memory_of, children_of(pid)))

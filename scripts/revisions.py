@@ -116,9 +116,9 @@ def measure(variant: Variant, load: Load, seconds: float) -> Figures:
             program, python, load.object, folder, *options, durable=load.durable
         ) as (address, replicas):
             words = ("-o", load.object, *load.words, "--seconds", str(seconds), "-b", address)
-            before = cpu_seconds(replicas)
+            before = cpu_seconds(it.pid for it in replicas)
             result = json.loads(run(str(program), "bench", "--json", *words))
-            used = cpu_seconds(replicas) - before
+            used = cpu_seconds(it.pid for it in replicas) - before
     return Figures(result["calls_per_second"], used / result["calls"] * 1e6)
 
 

@@ -2,9 +2,9 @@
 
     python scripts/soak.py --program target/release/concoord
 
-The exit code is 1 unless nothing is lost, and memory and disk are flat in the second half.
-`docs/internals/testing.md` describes the checks. As root, it runs in a network namespace of its
-own. Otherwise it needs the ports 14000 to 14002 and 14100 to 14102.
+The exit code is 1 unless nothing is lost, calls are answered, and memory and disk are flat in the
+second half. `docs/internals/testing.md` describes the checks. As root, it runs in a network
+namespace of its own. Otherwise it needs the ports 14000 to 14002 and 14100 to 14102.
 """
 
 from __future__ import annotations
@@ -19,17 +19,29 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from bench_jobs import PROGRAMS, cpu_seconds
-from bench_transfers import run
-from jobs_under_faults import ADDRESS, PORTS, Processes, metrics
-from processes import isolate_network
+from processes import (
+    ADDRESS,
+    JOB_PROGRAMS,
+    PORTS,
+    DurableReplicas,
+    children_of,
+    cpu_seconds,
+    isolate_network,
+    metrics,
+    run,
+)
 from soak_parts.clients import Holders, JobRuns, Transfers, repeated
 from soak_parts.etcd import PORT_OFFSET, Leases, Swaps
+from soak_parts.outages import outages
 from soak_parts.threads import CheckError, Threads, require, wait_until
-from soak_parts.usage import MIB, Usage, children_of, measure
+from soak_parts.usage import MIB, Usage, measure
 
 from concoord.proxy import Keyspace
+
+if TYPE_CHECKING:
+    from subprocess import Popen
 
 SURVIVOR, *MORTALS = PORTS
 """The first replica and its Python process are never killed, so no restart hides their leaks."""
@@ -41,8 +53,18 @@ JUDGED_MINUTES = 30
 """In a shorter run, the bounded stores and the caches still fill during the second half."""
 
 
-class Cluster(Processes):
+def is_leader(port: int) -> bool:
+    """Return whether a replica leads."""
+    return bool(metrics(port).get("concoord_leader"))
+
+
+class Cluster(DurableReplicas):
     """Replicas whose bounded stores fill within minutes, and the kills."""
+
+    def __init__(self, options: argparse.Namespace, folder: Path) -> None:
+        """Start nothing yet."""
+        super().__init__(options, folder)
+        self.workers: dict[int, Popen[bytes]] = {}
 
     def replica_options(self, port: int) -> list[object]:
         """Add the accounts, etcd's API and small limits."""
@@ -53,7 +75,7 @@ class Cluster(Processes):
         ]
 
     def start_worker(self, number: int) -> None:
-        """Start a job worker. It needs no group of its own, and so no root."""
+        """Start a job worker."""
         self.workers[number] = self._launch("worker", "under_faults:jobs")
 
     def start(self) -> None:
@@ -61,7 +83,7 @@ class Cluster(Processes):
         for port in PORTS:
             self.start_replica(port)
         self.await_all()
-        run(self._options.program, "quota", "-b", ADDRESS, "--events", "1MiB")
+        run(str(self._options.program), "quota", "-b", ADDRESS, "--events", "1MiB")
         with Keyspace(ADDRESS, name="etcd") as keys:
             repeated(keys.limit_history, 2 * MIB)
         for number in range(JOB_WORKERS):
@@ -89,13 +111,13 @@ class Cluster(Processes):
             threads.count(f"killed {next(kills)(turn)}")
 
     def _kill_leader(self, _turn: int) -> str:
-        while (port := next(filter(self.is_leader, PORTS), None)) not in MORTALS:
+        while (port := next(filter(is_leader, PORTS), None)) not in MORTALS:
             if port is None:
                 time.sleep(0.1)
                 continue
             # A pause costs the survivor its lead, but not its memory.
             self.replicas[SURVIVOR].send_signal(signal.SIGSTOP)
-            wait_until(lambda: any(map(self.is_leader, MORTALS)), "another replica leads")
+            wait_until(lambda: any(map(is_leader, MORTALS)), "another replica leads")
             self.replicas[SURVIVOR].send_signal(signal.SIGCONT)
             wait_until(lambda: metrics(SURVIVOR).get("concoord_leader") == 0, "it follows")
             self.await_all()
@@ -103,7 +125,7 @@ class Cluster(Processes):
         return "leaders"
 
     def _kill_follower(self, _turn: int) -> str:
-        self._restart(min(MORTALS, key=self.is_leader))
+        self._restart(min(MORTALS, key=is_leader))
         return "followers"
 
     def _kill_python(self, turn: int) -> str:
@@ -113,8 +135,9 @@ class Cluster(Processes):
         return "Python processes"
 
     def _kill_job_worker(self, turn: int) -> str:
-        with self.killed(turn % JOB_WORKERS):
-            return "job workers"
+        self.workers[turn % JOB_WORKERS].kill()
+        self.start_worker(turn % JOB_WORKERS)
+        return "job workers"
 
     def _restart(self, port: int) -> None:
         self.replicas[port].kill()
@@ -124,10 +147,15 @@ class Cluster(Processes):
         self.start_replica(port)
 
 
+def kills_of(threads: Threads) -> int:
+    """Return how many processes have been killed."""
+    return sum(count for what, count in threads.counts.copy().items() if what.startswith("killed"))
+
+
 def observe(cluster: Cluster, threads: Threads, folder: Path, minutes: float) -> Usage:
     """Sample the replicas until the time is over, and print a line each minute."""
     usage, start, printed = Usage(), time.monotonic(), 0
-    used = cpu_seconds(os.getpid())
+    used = cpu_seconds([os.getpid()])
     while (elapsed := (time.monotonic() - start) / 60) < minutes:
         for port in PORTS:
             found = metrics(port)
@@ -142,10 +170,10 @@ def observe(cluster: Cluster, threads: Threads, folder: Path, minutes: float) ->
         time.sleep(SAMPLE_SECONDS)
         if (minute := int((time.monotonic() - start) / 60)) > printed:
             printed, counts = minute, threads.counts.copy()
-            kills = sum(count for what, count in counts.items() if what.startswith("killed"))
+            faults = f"{kills_of(threads)} kills, {outages.errors.total()} errors"
             done = (f"{counts[it]:,} {it}" for it in ("transfers", "jobs", "locks", "swaps"))
-            print(f"{minute:3} min: {kills} kills, {', '.join(done)}; {usage.describe()}")
-    cores = (cpu_seconds(os.getpid()) - used) / (time.monotonic() - start)
+            print(f"{minute:3} min: {faults}, {', '.join(done)}; {usage.describe()}")
+    cores = (cpu_seconds([os.getpid()]) - used) / (time.monotonic() - start)
     print(f"All processes together took {cores:.2f} cores.")
     return usage
 
@@ -172,6 +200,7 @@ def soak(cluster: Cluster, folder: Path, options: argparse.Namespace) -> None:
     wait_until(threads.check, "all clients end")
     print(", ".join(f"{count:,} {what}" for what, count in sorted(threads.counts.items())))
     growth = list(usage.judge(SURVIVOR))
+    problems = list(outages.judge(kills_of(threads)))
     cluster.await_all()
     for load in loads:
         threads.start(load.finish)
@@ -182,9 +211,11 @@ def soak(cluster: Cluster, folder: Path, options: argparse.Namespace) -> None:
     require(python == lasting, f"the Python process of {SURVIVOR} has ended by itself")
     if options.minutes < JUDGED_MINUTES:
         print(f"Memory and disk are judged only in runs of at least {JUDGED_MINUTES} minutes.")
-        return
-    require(not growth, "\n".join(growth))
-    print("Memory and disk are flat in the second half.")
+    elif growth:
+        problems += growth
+    else:
+        print("Memory and disk are flat in the second half.")
+    require(not problems, "\n".join(problems))
 
 
 def main() -> None:
@@ -204,7 +235,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.stdout.reconfigure(line_buffering=True)
     isolate_network()
-    os.environ.update(BENCH_ADDRESS=ADDRESS, PYTHONPATH=f"{PROGRAMS}:{PROGRAMS.parent}")
+    os.environ.update(BENCH_ADDRESS=ADDRESS, PYTHONPATH=f"{JOB_PROGRAMS}:{JOB_PROGRAMS.parent}")
     folder = Path(tempfile.mkdtemp(prefix="concoord-", dir=options.folder.resolve()))
     print(f"Data and logs are in {folder}, which is deleted if the run succeeds.")
     try:

@@ -62,13 +62,13 @@ class Server:
                     print(line, end="", file=sys.stderr)
                 else:
                     raise RuntimeError(f"{self.name}: {load} has not begun")
-                before = cpu_seconds(self.processes)
+                before = cpu_seconds(it.pid for it in self.processes)
                 output, errors = it.communicate(timeout=seconds + 120)
             finally:
                 it.kill()
         if it.returncode:
             raise RuntimeError(f"{self.name}: {load} failed: {errors}")
-        used, result = cpu_seconds(self.processes) - before, json.loads(output)
+        used, result = cpu_seconds(it.pid for it in self.processes) - before, json.loads(output)
         if result.get("unknown") or not result["calls"]:
             raise RuntimeError(f"{self.name}: calls of {load} got no reply: {result}")
         kept = ("calls", "calls_per_second", "p50_us", "p99_us")

@@ -7,7 +7,8 @@ import queue
 import random
 from typing import TYPE_CHECKING, Any
 
-from jobs_under_faults import ADDRESS, check_results
+from job_checks import check_results
+from processes import ADDRESS
 
 import concoord
 from concoord.exception import (
@@ -19,6 +20,7 @@ from concoord.exception import (
 )
 from concoord.proxy import AtomicReference, Jobs, Lock
 from soak_parts.ledger import OPENING, Account, Ledger, OutOfTurnError, OverdrawnError
+from soak_parts.outages import outages
 from soak_parts.threads import LEAD_MAX, CheckError, Threads, require, wait_until
 
 if TYPE_CHECKING:
@@ -38,9 +40,10 @@ OUTAGES = CallTimeoutError, SessionExpiredError, UnreachableError
 
 def repeated(call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     """Make a call that is safe to repeat, until it has an answer."""
-    while True:
-        with contextlib.suppress(*OUTAGES):
-            return call(*args, **kwargs)
+    with outages.timed(getattr(call, "__name__", "a call")):
+        while True:
+            with outages.tolerated(*OUTAGES):
+                return call(*args, **kwargs)
 
 
 class Transfers:
@@ -79,12 +82,14 @@ class Transfers:
             if turn % 2000 == 0:
                 self._audit()
 
+    @outages.timed("a transfer")
     def _book(self, send: Callable[..., None], number: int, *transfer: int) -> bool:
         may_have_run = False
         while True:
             try:
                 send(number, *transfer)
-            except OUTAGES:
+            except OUTAGES as error:
+                outages.count(type(error).__name__)
                 may_have_run = True
             except OverdrawnError:
                 return False
@@ -181,12 +186,12 @@ class Holders:
         while not self._threads.stopping.is_set():
             # Sessions come and go, too. The end of one frees a lock that an outage has left held.
             with (
-                contextlib.suppress(*OUTAGES, LockLost, FenceError),
+                outages.tolerated(*OUTAGES, LockLost, FenceError),
                 contextlib.closing(Lock(ADDRESS, name="lock")) as lock,
             ):
                 shared = AtomicReference(session=lock.session, name="guarded")
                 for turn in turns:
-                    with lock as token:
+                    with outages.timed("a turn with the lock"), lock as token:
                         self._increment(shared.guarded_by(lock), token)
                     if turn % 20 == 0:
                         self._write_late(shared.guarded_by(lock, token))
@@ -206,6 +211,7 @@ class Holders:
         self._acknowledged = number + 1
         self._threads.count("locks")
 
+    @outages.timed("a late write")
     def _write_late(self, guarded: Any) -> None:
         try:
             guarded.set(None)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import http.client
 import itertools
 import json
+import math
 import time
 from typing import TYPE_CHECKING, Any
 
-from jobs_under_faults import PORTS
+from processes import PORTS
 
+from soak_parts.outages import CALL_SECONDS_MAX, outages
 from soak_parts.threads import LEAD_MAX, Threads, require, wait_until
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class Client:
 
     def send(self, path: str, *, allowed: int = 0, **fields: Any) -> Any:
         """Return the answer, which may be the error `allowed`; None if the outcome is unknown."""
-        with contextlib.suppress(*OUTAGES):
+        with outages.timed(path), outages.tolerated(*OUTAGES, etcd=True):
             self._connection.request("POST", f"/v3/{path}", json.dumps(fields).encode())
             answer = json.load(self._connection.getresponse())
             if not self._is_outage(answer, allowed):
@@ -63,8 +64,9 @@ class Client:
 
     def repeat(self, path: str, **fields: Any) -> Any:
         """Send a request until it has an answer."""
-        while (answer := self.send(path, **fields)) is None:
-            pass
+        with outages.timed(path):
+            while (answer := self.send(path, **fields)) is None:
+                pass
         return answer
 
     def read(self, key: str, **fields: Any) -> list[dict[str, str]]:
@@ -75,7 +77,7 @@ class Client:
         """Move to the next replica, and yield the events of each response until an outage."""
         self._move()
         request = {"key": key, "start_revision": revision, "progress_notify": True}
-        with contextlib.suppress(*OUTAGES):
+        with outages.tolerated(*OUTAGES, etcd=True):
             self._connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
             for line in self._connection.getresponse():
                 if not line.endswith(b"\n") or self._is_outage(answer := json.loads(line)):
@@ -88,7 +90,9 @@ class Client:
         error = answer["error"] if isinstance(answer.get("error"), dict) else answer
         code = error.get("grpc_code", error.get("code", 0))
         require(code in (0, allowed, DEADLINE_EXCEEDED, UNAVAILABLE), f"etcd's API said {answer}")
-        return code not in (0, allowed)
+        if is_outage := code not in (0, allowed):
+            outages.count("Unavailable" if code == UNAVAILABLE else "DeadlineExceeded", etcd=True)
+        return is_outage
 
     def _connect(self) -> None:
         port = next(self._ports) + PORT_OFFSET
@@ -164,30 +168,62 @@ class Swaps:
 
 
 class Leases:
-    """A client whose keys must last as long as their leases: some are revoked, and some expire."""
+    """A client whose keys must last as long as their leases, which it renews, revokes or leaves."""
+
+    LASTING = 1 << 40
+    """The lease that is renewed for the whole run."""
+
+    SHORT_SECONDS = 5
 
     def __init__(self, threads: Threads, rate: float) -> None:
         """Start the client."""
         self._threads, self._client = threads, Client(0)
+        self._deadlines: dict[int, float] = {}
+        """Until when the key of each lease must exist."""
         threads.start(self._lease, rate)
 
     def finish(self) -> None:
         """Check that the keys of all leases go."""
-        keys = encoded("lease/"), encoded("lease0")
-        wait_until(lambda: not self._client.read(keys[0], range_end=keys[1]), "all leases expire")
+        wait_until(lambda: not self._leased(), "all leases expire")
 
     def _lease(self, rate: float) -> None:
-        client = self._client
+        self._grant(self.LASTING, 2 * CALL_SECONDS_MAX)
+        self._deadlines[self.LASTING] = math.inf
         for lease in self._threads.paced(rate):
-            key, expires = encoded(f"lease/{lease}"), lease % 2 == 0
-            # A repeated request may find that the first one has run.
-            seconds = 5 if expires else 900
-            client.repeat("lease/grant", ID=lease, TTL=seconds, allowed=FAILED_PRECONDITION)
-            client.repeat("kv/put", key=key, lease=lease, allowed=NOT_FOUND if expires else 0)
-            if not expires:
-                renewed = client.repeat("lease/keepalive", ID=lease)
-                require(renewed["result"].get("TTL"), f"lease {lease} is lost: {renewed}")
-                require(client.read(key), f"the key of lease {lease} is lost")
-                client.repeat("lease/revoke", ID=lease, allowed=NOT_FOUND)
-                require(not client.read(key), f"the key of lease {lease} has outlived it")
+            self._renew(self.LASTING)
+            if lease % 2:
+                self._grant(lease, 900)
+                self._renew(lease)
+                self._check()
+                self._revoke(lease)
+            else:
+                self._grant(lease, self.SHORT_SECONDS)
+                self._check()
             self._threads.count("leases")
+        self._revoke(self.LASTING)
+
+    def _grant(self, lease: int, seconds: int) -> None:
+        self._deadlines[lease] = time.monotonic() + seconds
+        # A repeated request may find that the first one has run.
+        self._client.repeat("lease/grant", ID=lease, TTL=seconds, allowed=FAILED_PRECONDITION)
+        # The lease may have expired by now. `_check` notices if that was too early.
+        self._client.repeat("kv/put", key=encoded(f"lease/{lease}"), lease=lease, allowed=NOT_FOUND)
+
+    def _renew(self, lease: int) -> None:
+        renewed = self._client.repeat("lease/keepalive", ID=lease)
+        require(renewed["result"].get("TTL"), f"lease {lease} is lost: {renewed}")
+
+    def _revoke(self, lease: int) -> None:
+        del self._deadlines[lease]
+        self._client.repeat("lease/revoke", ID=lease, allowed=NOT_FOUND)
+        require(lease not in self._leased(), f"the key of lease {lease} has outlived it")
+
+    def _leased(self) -> set[int]:
+        entries = self._client.read(encoded("lease/"), range_end=encoded("lease0"))
+        return {int(entry["lease"]) for entry in entries}
+
+    def _check(self) -> None:
+        leased, now = self._leased(), time.monotonic()
+        self._deadlines = {lease: end for lease, end in self._deadlines.items() if end > now}
+        early = {lease: end - now for lease, end in self._deadlines.items() if lease not in leased}
+        require(not early, f"the keys of these leases went so many seconds too early: {early}")

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 STALL_SECONDS = 300
-"""The only time limit: the run fails if a thread makes no progress for so long."""
+"""The run fails if a thread makes no progress for so long."""
 
 LEAD_MAX = 500
 """A writer waits if it is so far ahead of a reader. The cluster keeps more than that."""

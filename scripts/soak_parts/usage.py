@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import re
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
+
+from processes import children_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,17 +28,11 @@ NOISE = {
     "open files": 20,  # clients move between replicas
 }
 
+LOG_MIB_MAX = 64 + 3 * 16
+"""The log between two checkpoints, a partly used segment at each end, and the prepared one."""
+
 RESTARTED_NOISE = {**NOISE, "replica MiB": 8, "Python MiB": 2}
 """The memory of a process that gets killed depends on its age, and on the log that it has read."""
-
-
-def children_of(pid: int) -> list[int]:
-    """Return the processes that a process has started."""
-    children: list[int] = []
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):
-            children += map(int, task.read_text().split())
-    return children
 
 
 def memory_mib(pid: int) -> float:
@@ -94,7 +89,9 @@ class Usage:
                     median(self._samples[port, name, it] or [float("nan")]) for it in range(4)
                 ]
                 limit = medians[2] * (1 + GROWTH_MAX) + noise
+                if name == "log MiB":
+                    limit = min(limit, LOG_MIB_MAX)
                 print(f"{port} {name:14}", *(f"{it:10,.1f}" for it in (*medians, limit)), sep="")
                 # A quarter without samples fails, too.
                 if not medians[3] <= limit:
-                    yield f"{name} of {port} went from {medians[2]:,.1f} to {medians[3]:,.1f}"
+                    yield f"{name} of {port} is {medians[3]:,.1f}, above {limit:,.1f}"
