@@ -24,6 +24,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from statistics import median
 
@@ -49,8 +50,8 @@ def parse() -> argparse.Namespace:
         return Path(text).absolute()
 
     add("--parts", nargs="+", choices=PARTS, default=PARTS, metavar="PART", help="default: all")
-    add("--base", metavar="REV", help="measure this revision too")
-    add("--without-history", action="store_true", help="measure `--history 0` too")
+    add("--base", metavar="REV", help="measure this revision too; in `ratios`, also `--history 0`")
+    add("--without-history", action="store_true", help="measure `--history 0` in all comparisons")
     add("--rounds", type=int, default=5, help="default: 5")
     add("--seconds", type=float, default=1.5, help="of a load in a round; default: 1.5")
     add("--clients", type=int, nargs="+", default=[1, 4, 16, 64, 256], metavar="N")
@@ -83,6 +84,11 @@ def variant_of(name: str, revision: str | None, program: Path | None) -> Variant
     return Variant(name, program, python_of(program))
 
 
+def without_history(variant: Variant) -> Variant:
+    """Return the same build with its history off."""
+    return variant._replace(name="without history", options=("--history", "0"))
+
+
 def install(*command: str | Path) -> None:
     """Run a command whose output is no part of the report."""
     subprocess.run(command, stdout=sys.stderr, check=True)
@@ -106,7 +112,7 @@ def programs_of(options: argparse.Namespace) -> Programs:
     """Build and install what the options don't name."""
     variants = [variant_of("ConCoord", None, options.concoord)]
     if options.without_history:
-        variants.append(variants[0]._replace(name="without history", options=("--history", "0")))
+        variants.append(without_history(variants[0]))
     if options.base:
         variants.append(
             variant_of(f"ConCoord at {options.base}", options.base, options.base_concoord)
@@ -157,18 +163,25 @@ def describe(options: argparse.Namespace, programs: Programs) -> dict[str, str]:
     }
 
 
+def can_isolate_network() -> bool:
+    """Try it in another process: this one needs the network for its builds."""
+    with ProcessPoolExecutor(1) as other:
+        return other.submit(isolate_network).result()
+
+
 def main() -> None:
     """Measure each part, and report it at once."""
     options = parse()
     # Stop the servers also after SIGTERM.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     os.environ["PATH"] += ":/usr/sbin:/sbin"
+    if "distance" in options.parts and not (can_isolate_network() and TUN.exists()):
+        sys.exit(f"the part `distance` needs root, `ip` and {TUN}: select others with --parts")
     plots = options.plots or options.output
     for folder in (options.output, plots):
         folder.mkdir(parents=True, exist_ok=True)
     programs = programs_of(options)
-    if not (isolate_network() and TUN.exists()) and "distance" in options.parts:
-        sys.exit(f"the part `distance` needs root, `ip` and {TUN}: select others with --parts")
+    isolate_network()
     setting = describe(options, programs)
     head = "\n".join(f"- {name}: {value}" for name, value in setting.items())
     print(head, flush=True)
@@ -176,7 +189,12 @@ def main() -> None:
     for part in options.parts:
         print(f"== {part}", file=sys.stderr)
         if part == "ratios":
-            report = reports.ratios(figures := measure.ratios(), setting["in memory"])
+            variants, base = list(programs.variants), None
+            if options.base:
+                base = variants[-1].name
+                if not options.without_history:
+                    variants.insert(1, without_history(variants[0]))
+            report = reports.ratios(figures := measure.ratios(variants), setting["in memory"], base)
         elif part == "latency":
             report = reports.latency(figures := measure.latency(sorted(options.clients)))
         elif part == "distance":

@@ -68,13 +68,16 @@ def running_replicas(
             command += ["--python", str(python), *options]
             command += ["-b", addresses[0]] if addresses else []
             command += ["--data-dir", f"{folder}/{number}"] if durable else []
-            replica = subprocess.Popen(
-                command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=folder
-            )
+            log = Path(folder, f"replica-{number}.log")
+            with log.open("a") as file:
+                replica = subprocess.Popen(
+                    command, stdout=subprocess.PIPE, stderr=file, text=True, cwd=folder
+                )
             replicas.append(replica)
             assert replica.stdout is not None
             if not (line := replica.stdout.readline()):
-                raise RuntimeError(f"exit code {replica.wait()} from {' '.join(command)}")
+                problem = f"exit code {replica.wait()} from {' '.join(command)}"
+                raise RuntimeError(f"{problem}:\n{log.read_text(errors='replace')[-4000:]}")
             addresses.append(line.split()[0].removeprefix("REPLICA-"))
         yield ",".join(addresses), replicas
     finally:

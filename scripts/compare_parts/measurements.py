@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from processes import Host, memory_of
-from revisions import COUNTER, HOSTED
+from revisions import COUNTER, HOSTED, Variant
 
 from compare_parts.network import distant_hosts, measure_round_trip_ms
 from compare_parts.servers import CLIENT, LOCAL, Figures, Load, Programs, Server
@@ -33,18 +33,18 @@ class Measurements:
     rounds: int
     seconds: float
 
-    def ratios(self) -> Rounds:
-        """Measure beside Redis in memory, and beside etcd on the disk."""
+    def ratios(self, variants: list[Variant]) -> Rounds:
+        """Measure these builds beside Redis in memory, and beside etcd on the disk."""
         programs, figures = self.programs, {}
         hosted = {"hosted, thread": Load(1, "thread"), "hosted, tasks": Load(100, "tasks")}
         built_in = {"built-in, thread": Load(1, "thread"), "memory, 64": Load(64)}
         for class_name, loads in ((HOSTED, hosted), (COUNTER, built_in)):
             ours = [
                 programs.running_concoord(variant, class_name, durable=False)
-                for variant in programs.variants
+                for variant in variants
             ]
             figures |= self._compare([*ours, programs.running_redis()], loads)
-        systems = [*self._durable(LOCAL), programs.running_etcd(tls=False)]
+        systems = [*self._durable(LOCAL, variants), programs.running_etcd(tls=False)]
         return figures | self._compare(systems, {"durable, 64": Load(64), "durable, 1": Load(1)})
 
     def latency(self, clients: list[int]) -> Rounds:
@@ -76,11 +76,11 @@ class Measurements:
                 figures["memory"] = {server.name: [{"mib": memory / 2**20}]}
         return results
 
-    def _durable(self, hosts: Sequence[Host]) -> Starting:
+    def _durable(self, hosts: Sequence[Host], variants: Sequence[Variant] = ()) -> Starting:
         programs = self.programs
         ours = [
             programs.running_concoord(variant, COUNTER, durable=True, hosts=hosts)
-            for variant in programs.variants
+            for variant in variants or programs.variants
         ]
         return [*ours, programs.running_etcd(tls=True, hosts=hosts)]
 

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import math
-from statistics import fmean, median
+from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from compare_parts.plots import Panel, svg
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from compare_parts.measurements import Rounds
     from compare_parts.servers import Figures
 
-    Average = Callable[[list[Figures], str], float]
-
 RATE, P50, P99, CPU = "calls_per_second", "p50_us", "p99_us", "cpu_us"
 PLAIN = "etcd without TLS"
+
+P99_CALLS_MIN = 100
+"""In a round with fewer calls, the p99 is just the slowest call."""
 
 # The title, the load, the figure, and the system to compare with.
 RATIOS = (
@@ -41,22 +40,38 @@ class Report(NamedTuple):
     plot: str = ""
 
 
-def ratios(figures: Rounds, redis_name: str) -> Report:
-    """Return a row for each comparison, with the range of the ratios of single rounds."""
+def ratios(figures: Rounds, redis_name: str, base: str | None) -> Report:
+    """Return a row for each comparison. With a base, also compare the processor time with it."""
     ours = [name for name in figures["memory, 64"] if name != "Redis"]
     names = {"Redis": redis_name, "etcd": "etcd with TLS", PLAIN: PLAIN}
-    rows = []
-    for title, load, figure, other in RATIOS:
-        theirs = [each[figure] for each in figures[load][other]]
-        row = [title, names[other], median(theirs)]
-        for name in ours:
-            own = [each[figure] for each in figures[load][name]]
-            each = sorted(map(_ratio, own, theirs))
-            ratio = _ratio(median(own), median(theirs))
-            row += [median(own), f"{ratio:.2f} ({each[0]:.2f} to {each[-1]:.2f})"]
-        rows.append(row)
+    rows = [
+        [title, names[other], *_beside(figures[load], figure, other, ours)]
+        for title, load, figure, other in RATIOS
+    ]
     head = ["load", "against", "its figure", *(it for name in ours for it in (name, "ratio"))]
-    return Report(_table(head, rows))
+    table = _table(head, rows)
+    if base is not None:
+        ours.remove(base)
+        rows = [[load, *_beside(systems, CPU, base, ours)] for load, systems in figures.items()]
+        head = ["processor µs per call", base, *(it for name in ours for it in (name, "ratio"))]
+        table += f"\n\n{_table(head, rows)}"
+    return Report(table)
+
+
+def _beside(
+    systems: dict[str, list[Figures]], figure: str, other: str, ours: list[str]
+) -> list[str | float]:
+    """Return the other's figure, and each of ours with its ratio and the range of single rounds."""
+    theirs = _overall(systems[other], figure)
+    cells: list[str | float] = [theirs]
+    for name in ours:
+        own, pairs = (
+            _overall(systems[name], figure),
+            zip(systems[name], systems[other], strict=True),
+        )
+        each = sorted(_ratio(one[figure], another[figure]) for one, another in pairs)
+        cells += [own, f"{_ratio(own, theirs):.2f} ({each[0]:.2f} to {each[-1]:.2f})"]
+    return cells
 
 
 def latency(figures: Rounds) -> Report:
@@ -65,7 +80,7 @@ def latency(figures: Rounds) -> Report:
 
     def panel(title: str, figure: str, unit: int) -> Panel:
         lines = {
-            name: [(int(load), _median(it[name], figure) / unit) for load, it in figures.items()]
+            name: [(int(load), _overall(it[name], figure) / unit) for load, it in figures.items()]
             for name in systems
         }
         return Panel(title, lines, log_y=True)
@@ -90,15 +105,14 @@ def objects(results: dict[str, Rounds]) -> Report:
     """Return the costs against the number of objects."""
     (name,) = next(iter(results.values()))["memory"]
 
-    def line(load: str, figure: str, average: Average) -> list[tuple[int, float]]:
-        return [(int(count), average(it[load][name], figure)) for count, it in results.items()]
+    def line(load: str, figure: str) -> list[tuple[int, float]]:
+        return [(int(count), _overall(it[load][name], figure)) for count, it in results.items()]
 
-    # A few rounds are much more costly than the others. A median would hide them.
     columns = {
-        "memory of a replica, MiB": line("memory", "mib", _median),
-        "one client, p50 µs": line("1", P50, _median),
-        "64 clients, processor µs/call": line("64", CPU, _mean_per_call),
-        "64 clients, calls/s": line("64", RATE, _mean),
+        "memory of a replica, MiB": line("memory", "mib"),
+        "one client, p50 µs": line("1", P50),
+        "64 clients, processor µs/call": line("64", CPU),
+        "64 clients, calls/s": line("64", RATE),
     }
     rows = [
         [f"{points[0][0]:,}", *(figure for _, figure in points)]
@@ -110,24 +124,25 @@ def objects(results: dict[str, Rounds]) -> Report:
 
 
 def _rows(figures: Rounds) -> list[list[Any]]:
-    units = {RATE: 1, P50: 1000, P99: 1000, CPU: 1}
+    def cells(rounds: list[Figures]) -> list[str | float]:
+        has_p99 = _overall(rounds, "calls") >= P99_CALLS_MIN
+        p99 = _overall(rounds, P99) / 1000 if has_p99 else "-"
+        return [_overall(rounds, RATE), _overall(rounds, P50) / 1000, p99, _overall(rounds, CPU)]
+
     return [
-        [load, name, *(_median(rounds, figure) / unit for figure, unit in units.items())]
+        [load, name, *cells(rounds)]
         for load, systems in figures.items()
         for name, rounds in systems.items()
     ]
 
 
-def _median(rounds: list[Figures], figure: str) -> float:
-    return median(each[figure] for each in rounds)
-
-
-def _mean(rounds: list[Figures], figure: str) -> float:
-    return fmean(each[figure] for each in rounds)
-
-
-def _mean_per_call(rounds: list[Figures], figure: str) -> float:
-    return fmean(each[figure] * each["calls"] for each in rounds) / _mean(rounds, "calls")
+def _overall(rounds: list[Figures], figure: str) -> float:
+    """Return one figure for all rounds. A median of costs would hide those with checkpoints."""
+    if figure == RATE:
+        return sum(it["calls"] for it in rounds) / sum(it["calls"] / it[RATE] for it in rounds)
+    if figure == CPU:
+        return sum(it[CPU] * it["calls"] for it in rounds) / sum(it["calls"] for it in rounds)
+    return median(it[figure] for it in rounds)
 
 
 def _ratio(own: float, theirs: float) -> float:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from processes import REPLICAS, ROOT, Host, cpu_seconds, run, running_replicas
+from processes import REPLICAS, ROOT, TICKS, Host, cpu_seconds, run, running_replicas
 
 from compare_parts.network import ADDRESSES
 
@@ -26,6 +26,11 @@ if TYPE_CHECKING:
 CLIENT = Path(__file__).with_name("client.py")
 LOCAL = (Host(),) * REPLICAS
 START_SECONDS = 60
+
+IDLE_SECONDS = 0.1
+"""A system is idle once it has taken at most one tick of processor time in such a period."""
+
+IDLE_PERIODS_MAX = 50
 
 Figures = dict[str, float]
 
@@ -52,7 +57,7 @@ class Server:
     """Returns the load generator for so many seconds."""
 
     def measure(self, load: Load, seconds: float) -> Figures:
-        """Run a load. The processor time counts from the moment when all clients are connected."""
+        """Run a load. Processor time counts from its first call until the system is idle."""
         command, pipe = self.command(load, f"{seconds:f}"), subprocess.PIPE
         with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True, cwd=self.folder) as it:
             try:
@@ -62,18 +67,32 @@ class Server:
                     print(line, end="", file=sys.stderr)
                 else:
                     raise RuntimeError(f"{self.name}: {load} has not begun")
-                before = cpu_seconds(it.pid for it in self.processes)
+                before = self._cpu_seconds()
                 output, errors = it.communicate(timeout=seconds + 120)
             finally:
                 it.kill()
         if it.returncode:
             raise RuntimeError(f"{self.name}: {load} failed: {errors}")
-        used, result = cpu_seconds(it.pid for it in self.processes) - before, json.loads(output)
+        used, result = self._cpu_seconds_when_idle() - before, json.loads(output)
         if result.get("unknown") or not result["calls"]:
             raise RuntimeError(f"{self.name}: calls of {load} got no reply: {result}")
         kept = ("calls", "calls_per_second", "p50_us", "p99_us")
         figures = {name: result[name] for name in kept if name in result}
         return {**figures, "cpu_us": used / result["calls"] * 1e6}
+
+    def _cpu_seconds(self) -> float:
+        return cpu_seconds(it.pid for it in self.processes)
+
+    def _cpu_seconds_when_idle(self) -> float:
+        """Wait for the work that follows a load, such as a checkpoint."""
+        used = self._cpu_seconds()
+        for _ in range(IDLE_PERIODS_MAX):
+            time.sleep(IDLE_SECONDS)
+            before, used = used, self._cpu_seconds()
+            if round((used - before) * TICKS) <= 1:
+                return before
+        print(f"{self.name} is still busy after its load", file=sys.stderr)
+        return used
 
 
 @dataclass
