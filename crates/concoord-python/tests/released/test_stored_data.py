@@ -17,7 +17,7 @@ import pytest
 from depot import Parcel, UnknownParcelError
 from readings import DAY, NAMES, Gateway, Objects, read_all, text
 from replicas import CLASSES, HERE, PATIENCE_SECONDS, THIS_BUILD
-from stored import KEEP_SESSIONS, Stored, recorded_by
+from stored_data import KEEP_SESSIONS, Stored, recorded_by
 
 import concoord
 from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError

@@ -7,7 +7,7 @@ import json
 import pytest
 from readings import DAY, text
 from replicas import HERE, PATIENCE_SECONDS, THIS_BUILD
-from stored import Stored
+from stored_data import Stored
 from write_records import NAMES, DispatchProxy, add_once, queue_of, read
 
 
