@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concoord_core::journal::CrashRecord;
-use concoord_core::replica::{Action, Event, Replica, WorkerAction};
+use concoord_core::replica::{Action, Event, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
@@ -26,6 +26,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
 use self::durability::Disk;
+use self::worker_batches::WorkerBatch;
 use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;
@@ -130,7 +131,7 @@ struct Driver {
     peers: Peers,
     processes: ProcessWatch,
     workers: WorkerSwitch,
-    worker_batch: Vec<WorkerAction>,
+    worker_batch: WorkerBatch,
     store: StoreThread,
     history: Option<Rc<History>>,
     crash_record: Rc<RefCell<CrashRecord>>,
@@ -211,6 +212,7 @@ impl Driver {
                 end = self.perform(action, disk, serving).or(end);
             }
             self.clients.flush();
+            self.send_batch_if_awaited();
             if let Some(end) = end {
                 return end;
             }
@@ -239,10 +241,10 @@ impl Driver {
     }
 
     /// Yields while events keep arriving, so that tasks with readable sockets can post theirs for
-    /// this turn. Each log entry and each message to a peer then carries more calls. A lone event is
-    /// not worth it, since yielding costs a system call.
+    /// this turn. Each log entry and each message to a peer then carries more calls. Two events, such
+    /// as the answers of two followers, are not worth it: yielding costs a system call.
     async fn collect_events(&self) {
-        let mut collected = 0;
+        let mut collected = 1;
         for _ in 0..COLLECT_MAX {
             let pending = self.inbox.len();
             if pending < collected + NEW_EVENTS_MIN {

@@ -134,15 +134,23 @@ impl Metrics {
         for action in actions {
             if let Action::Persist(persist) = action {
                 turns.disk.start(persist.number, now);
-            } else if let Action::Worker(WorkerAction::Apply { calls, .. }) = action
-                && let Some(last) = calls.last()
-            {
-                turns.worker.start(last.number, now);
             }
         }
         if let Some(term) = leader_term.filter(|term| *term != turns.leader_term) {
             turns.leader_term = term;
             turns.leader_changes += 1;
+        }
+    }
+
+    /// Starts a stopwatch for each entry that the worker gets now.
+    pub(crate) fn record_worker_batch(&self, actions: &[WorkerAction]) {
+        let now = Instant::now();
+        for action in actions {
+            if let WorkerAction::Apply { calls, .. } = action
+                && let Some(last) = calls.last()
+            {
+                self.turns.borrow_mut().worker.start(last.number, now);
+            }
         }
     }
 

@@ -16,6 +16,7 @@ use concoord_protocol::view::Member;
 use super::Driver;
 use super::durability::{Disk, random};
 use super::name_lookup::look_up;
+use super::worker_batches::WorkerBatch;
 use crate::fail_point::maybe_abort;
 use crate::history::HistoryReaders;
 use crate::hosting::local_code;
@@ -101,7 +102,7 @@ impl Driver {
                 worker,
                 Rc::clone(&crash_record),
             ),
-            worker_batch: Vec::new(),
+            worker_batch: WorkerBatch::default(),
             store,
             history,
             crash_record,
