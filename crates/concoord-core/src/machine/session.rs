@@ -457,12 +457,19 @@ impl Session {
             return;
         }
         // Running calls keep their records until the worker reports the end: they may get parked.
-        for (_, state) in
-            self.calls.extract_if(self.acked..acked, |_, state| matches!(state, CallState::Done(_)))
+        let mut release = |state: &CallState| {
+            let CallState::Done(outcome) = state else { return false };
+            self.reply_bytes -= outcome.size();
+            true
+        };
+        // Most sessions have a single record, and need no search.
+        if self.calls.len() > 1 {
+            self.calls.extract_if(self.acked..acked, |_, state| release(state)).for_each(drop);
+        } else if let Some(only) = self.calls.first_entry()
+            && (self.acked..acked).contains(only.key())
+            && release(only.get())
         {
-            if let CallState::Done(outcome) = state {
-                self.reply_bytes -= outcome.size();
-            }
+            only.remove();
         }
         self.acked = acked;
     }

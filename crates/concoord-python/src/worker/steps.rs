@@ -75,7 +75,8 @@ impl<'py> Host<'py> {
         let steps = || calls.iter().flat_map(|call| call.step.parts());
         let mut keys: Vec<_> = steps().filter_map(|step| self.key_of(step)).collect();
         keys.extend(steps().filter_map(guard_of).map(|guard| self.key(&guard.object)));
-        keys.dedup();
+        // `==` calls `memcmp` also for an empty name, which takes very long with AVX-512.
+        keys.dedup_by(|next, last| next.0 == last.0 && next.1.bytes().eq(last.1.bytes()));
         if keys.len() > 1 {
             self.object.call_method1("fetch", (keys,))?;
         }
