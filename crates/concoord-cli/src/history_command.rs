@@ -14,7 +14,6 @@ use self::history_source::Source;
 use self::history_table::{Printer, has_holders, is_acquisition};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
-use crate::units;
 
 /// How many records are shown if no option says where to begin.
 const DEFAULT_LIMIT: usize = 100;
@@ -193,7 +192,7 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
         let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
         day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
     } else {
-        now.checked_sub(units::duration(text.trim_start_matches('-'))?).ok()?
+        now.checked_sub(concoord_os::parse_duration(text.trim_start_matches('-'))?).ok()?
     };
     Some(zoned.timestamp())
 }

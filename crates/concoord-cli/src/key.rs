@@ -26,7 +26,7 @@ use serde_json::json;
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say, say_result};
-use super::{admin, member_statuses, units};
+use super::{admin, member_statuses};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -211,7 +211,7 @@ fn last_day(text: &str) -> Result<Date, &'static str> {
     let today = TimeZone::UTC.to_datetime(Timestamp::now()).date();
     let text = unpadded(text);
     // A `Date` would silently drop a part of a day, and a time that follows the date.
-    let (day, has_time) = match units::duration(text) {
+    let (day, has_time) = match concoord_os::parse_duration(text) {
         Some(valid) => (today.checked_add(valid), valid.as_nanos() % DAY.as_nanos() > 0),
         None => (text.parse(), text.contains(['T', 't', ' '])),
     };

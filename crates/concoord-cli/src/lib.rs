@@ -61,7 +61,6 @@ mod state_text;
 mod status;
 mod supervise;
 mod time_text;
-mod units;
 mod upgrade;
 mod worker;
 

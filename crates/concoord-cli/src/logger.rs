@@ -4,7 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
 
-use concoord_os::{unpadded, unquoted};
+use concoord_os::unpadded;
 use concoord_protocol::address::{Address, InvalidAddress};
 use concoord_server::observe::escape;
 use concoord_server::observe::logging::LINE_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     #[arg(short, long, value_parser = listen_address::host, default_value = "127.0.0.1")]
     addr: SocketAddr,
     /// Port to listen on
-    #[arg(short, long, value_parser = |text: &str| unquoted(text).parse::<u16>(), default_value_t = PORT)]
+    #[arg(short, long, value_parser = super::parse::port_or_any, default_value_t = PORT)]
     port: u16,
 }
 

@@ -9,13 +9,12 @@ use clap::builder::{
     PathBufValueParser, PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser,
 };
 use concoord::Bootstrap;
-use concoord_os::{intended_path, unpadded, unquoted};
+use concoord_os::{intended_path, parse_seconds, unpadded, unquoted};
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::HISTORY_BYTES_MIN;
 
 use super::exit::Failure;
-use super::units;
 
 /// How long a command may take to look up names.
 pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,20 +48,21 @@ pub(crate) fn port_or_any(text: &str) -> Result<u16, &'static str> {
 
 /// Parses how long to wait for others. With 0, a command tries once.
 pub(crate) fn wait(text: &str) -> Result<Duration, &'static str> {
-    units::seconds(text)
+    parse_seconds(text)
         .ok_or("write a duration such as 500ms, 10s or 1h30m, or a number of seconds")
 }
 
 /// Parses a duration above 0. A number without a unit is seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    units::seconds(text).filter(|duration| !duration.is_zero()).ok_or_else(|| {
+    parse_seconds(text).filter(|duration| !duration.is_zero()).ok_or_else(|| {
         "write a duration above 0, such as 500ms, 10s or 1h30m, or a number of seconds".into()
     })
 }
 
 /// Parses a size. A number without a unit is bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    units::size(text).ok_or_else(|| "write a size, such as 128MiB or 2GB".into())
+    let size = unpadded(text).parse::<bytesize::ByteSize>();
+    size.map(|size| size.as_u64()).map_err(|_| "write a size, such as 128MiB or 2GB".into())
 }
 
 /// Parses the value of `--quota`, `--memory-quota` or `--events`.
