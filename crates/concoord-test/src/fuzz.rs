@@ -11,6 +11,7 @@ pub mod handshake;
 pub mod hello;
 pub mod history_block;
 mod input;
+pub mod records;
 pub mod recovery;
 pub mod segments;
 pub mod snapshot;
@@ -22,13 +23,14 @@ pub mod wal_record;
 pub type Run = fn(&[u8]);
 
 /// All targets by name.
-pub const TARGETS: [(&str, Run); 12] = [
+pub const TARGETS: [(&str, Run); 13] = [
     ("dns_answer", dns_answer::run),
     ("dns_query", dns_query::run),
     ("frames", frames::run),
     ("handshake", handshake::run),
     ("hello", hello::run),
     ("history_block", history_block::run),
+    ("records", records::run),
     ("recovery", recovery::run),
     ("segments", segments::run),
     ("snapshot", snapshot::run),
