@@ -50,6 +50,7 @@ test-upgrade:
 
 test-from-2.0:
 	@scripts/test-from-2.0
+	@scripts/test-from-2.0 faults
 
 test-from-b9b70ff:
 	@scripts/test-from-b9b70ff
