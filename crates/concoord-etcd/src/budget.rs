@@ -42,6 +42,10 @@ impl Budget {
         Self { used: Arc::default(), limit }
     }
 
+    pub(crate) const fn limit(&self) -> usize {
+        self.limit
+    }
+
     /// Counts bytes that are about to be taken.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Charge, Problem> {
         let charge = self.count(0);
@@ -66,14 +70,20 @@ impl Charge {
         Ok(())
     }
 
-    pub(crate) fn clear(&self) {
-        self.budget.used.fetch_sub(self.bytes.swap(0, Relaxed), Relaxed);
+    /// Counts at least so many bytes.
+    pub(crate) fn raise_to(&self, bytes: usize) -> Result<(), Problem> {
+        self.add(bytes.saturating_sub(self.bytes.load(Relaxed)))
+    }
+
+    /// Moves the bytes of another charge of the same budget to this one.
+    pub(crate) fn take_over(&self, other: &Self) {
+        self.bytes.fetch_add(other.bytes.swap(0, Relaxed), Relaxed);
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.clear();
+        self.budget.used.fetch_sub(*self.bytes.get_mut(), Relaxed);
     }
 }
 

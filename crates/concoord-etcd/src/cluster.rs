@@ -51,7 +51,8 @@ pub(crate) struct Facts {
     pub(crate) quotas: Option<QuotaStatus>,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    pub(crate) history_limit: u64,
+    /// The limit of old versions, unless an operator has chosen it.
+    pub(crate) fitted_limit: Option<u64>,
     pub(crate) settings: BTreeMap<String, String>,
 }
 
@@ -142,9 +143,10 @@ impl Cluster {
         });
         let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
         let (revision, compacted) = (info.int("revision"), info.int("compacted"));
-        let history_limit = info.int("history_limit").unsigned_abs();
+        let fitted_limit =
+            (!info.flag("is_limit_chosen")).then(|| info.int("history_limit").unsigned_abs());
         let settings = info.take("settings").to().unwrap_or_default();
-        let facts = Rc::new(Facts { status, quotas, revision, compacted, history_limit, settings });
+        let facts = Rc::new(Facts { status, quotas, revision, compacted, fitted_limit, settings });
         self.facts.send_replace(Some(Rc::clone(&facts)));
         Ok(facts)
     }

@@ -22,10 +22,6 @@ use crate::transport::{self, ServerTls};
 /// How often the front end checks its settings.
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The limits of old versions before and after the last change by a front end. Any other limit is
-/// an operator's.
-const FITTED_SETTING: &str = "fitted history limits";
-
 /// The configuration of a front end.
 pub struct EtcdConfig {
     /// The port. It must not block.
@@ -99,23 +95,15 @@ async fn keep_settings(cluster: &Cluster, url: &str) {
 /// chosen it. The quota for memory counts more for a small version than the limit does.
 async fn fit_history(cluster: &Cluster, facts: &Facts) -> Result<(), Problem> {
     let Some(PerQuota { stored, memory }) = facts.quotas.map(|it| it.limits) else { return Ok(()) };
-    let (limit, fitting) =
-        (facts.history_limit, HISTORY_BYTES_DEFAULT.min(stored / 4).min(memory / 8));
-    let mut fitted = facts.settings.get(FITTED_SETTING).into_iter().flat_map(|it| it.split(' '));
-    if limit != fitting
-        && (limit == HISTORY_BYTES_DEFAULT || fitted.any(|it| it.parse() == Ok(limit)))
-    {
-        let client = cluster.connect("front end").await?;
-        let setting = Keywords::default().with("name", FITTED_SETTING);
-        client
-            .call("configure", &setting.with("value", format!("{limit} {fitting}")).into())
-            .await?;
-        client.call("limit_history", &Keywords::default().with("size", fitting).into()).await?;
+    let fitting = HISTORY_BYTES_DEFAULT.min(stored / 4).min(memory / 8);
+    if facts.fitted_limit.is_some_and(|limit| limit != fitting) {
+        let size = Keywords::default().with("size", fitting);
+        cluster.connect("front end").await?.call("fit_history", &size.into()).await?;
     }
     Ok(())
 }
 
-/// Stores the URL unless it is stored, and then deletes those of former members.
+/// Unless the URL is stored, deletes those of former members and stores it.
 async fn update_urls(cluster: &Cluster, facts: &Facts, url: &str) -> Result<(), Problem> {
     let own = facts.status.replica.address.to_string();
     if facts.settings_of(URL_SETTING).any(|stored| stored == (&own, url)) {

@@ -159,8 +159,11 @@ impl Router {
                 return Ok(encoding.answer(&members, &Budget::default()));
             }
             Err(problem @ (Problem::NoIdentity | Problem::InvalidToken)) => {
-                let _charge = peer.charge_stranger()?;
-                self.cluster.replica.record_refusal(peer.ip, None, problem.to_string()).await;
+                // Also in a flood, this error makes a client log in again.
+                if let Ok(_charge) = peer.charge_stranger() {
+                    let reason = format!("{problem}: {method}");
+                    self.cluster.replica.record_refusal(peer.ip, None, reason).await;
+                }
                 return Err(problem);
             }
             caller => caller?,

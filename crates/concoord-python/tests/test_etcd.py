@@ -152,6 +152,19 @@ def test_full_cluster_raises_the_alarm_and_still_deletes():
         run("quota", "--quota", "40MiB", "-b", cluster.bootstrap)
         with contextlib.closing(Keyspace(cluster.bootstrap, name="etcd")) as keyspace:
             until(lambda: keyspace.info()["history_limit"] == 10 * 2**20)
+            # A front end with older facts can't overwrite the choice of an operator.
+            keyspace.limit_history(2**30)
+            keyspace.fit_history(1)
+            assert keyspace.info()["history_limit"] == 2**30
+            keyspace.limit_history(None)
+            until(lambda: keyspace.info()["history_limit"] == 10 * 2**20)
+
+
+def test_member_list_has_the_advertised_url():
+    with replica("--etcd-anonymous", "--etcd-advertise", "http://db1.example.com:2379") as (_, url):
+        until(lambda: httpx.get(f"{url}/health").is_success)
+        [member] = ask(url, "cluster/member/list")["members"]
+        assert member["clientURLs"] == ["http://db1.example.com:2379"]
 
 
 def test_certificate_has_the_rights_of_its_common_name(tmp_path):

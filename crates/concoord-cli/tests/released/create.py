@@ -42,12 +42,15 @@ KEYSPACE_WRITES = [
     ("put", '["a", "new"]'),
     ("delete", '["deleted"]'),
     ("compact", "[3]"),
+    ("configure", '["name", "value"]'),
+    ("limit_history", "[1000000]"),
 ]
 KEYSPACE_READS = [
     ("range", '{"key": "a", "end": "z"}'),
     ("range", '{"key": "a", "end": "z", "revision": 4}'),
     ("changes", '[4, "a", "z"]'),
     ("leases", "[]"),
+    ("info", "[]"),
     ("lease_keys", "[7]"),
 ]
 

@@ -77,6 +77,8 @@ pub(crate) struct Keyspace {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Upkeep {
     history_limit: u64,
+    /// Whether `limit_history` has set it. Then `fit_history` does not.
+    is_limit_chosen: bool,
     /// While [`COLLECT_TIMER`] is set: the revision at the time when it was.
     collects_until: Option<i64>,
     settings: BTreeMap<String, String>,
@@ -84,8 +86,12 @@ struct Upkeep {
 
 impl Default for Upkeep {
     fn default() -> Self {
-        let settings = BTreeMap::new();
-        Self { history_limit: HISTORY_BYTES_DEFAULT, collects_until: None, settings }
+        Self {
+            history_limit: HISTORY_BYTES_DEFAULT,
+            is_limit_chosen: false,
+            collects_until: None,
+            settings: BTreeMap::new(),
+        }
     }
 }
 
@@ -115,7 +121,16 @@ impl Object for Keyspace {
             "advance" => self.versions.advance(call.get("revision")?, &mut self.records)?.into(),
             "load" => self.load_entries(call)?.into(),
             "limit_history" => {
-                self.upkeep.history_limit = call.get("size")?;
+                let size: Option<u64> = call.get("size")?;
+                self.upkeep.history_limit = size.unwrap_or(HISTORY_BYTES_DEFAULT);
+                self.upkeep.is_limit_chosen = size.is_some();
+                Value::None
+            }
+            "fit_history" => {
+                let size = call.get("size")?;
+                if !self.upkeep.is_limit_chosen {
+                    self.upkeep.history_limit = size;
+                }
                 Value::None
             }
             "configure" => self.configure(call.get("name")?, call.get("value")?)?.into(),
@@ -160,6 +175,7 @@ impl Object for Keyspace {
                 .with("keys", versions.len())
                 .with("history_bytes", versions.old_bytes())
                 .with("history_limit", self.upkeep.history_limit)
+                .with("is_limit_chosen", self.upkeep.is_limit_chosen)
                 .with("settings", self.upkeep.settings.clone())
                 .with_revision(versions.revision()),
             "__len__" => versions.len().into(),

@@ -22,6 +22,7 @@ pub(crate) const ROLE_SETTING: &str = "root role";
 pub(crate) const GRANTED_SETTING: &str = "root role granted";
 pub(crate) const REQUIRED_SETTING: &str = "root password required";
 
+/// Part of the stored format: with another number, no stored password would be valid.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not 0");
 
 pub(crate) fn is_required(facts: &Facts) -> bool {
@@ -67,4 +68,16 @@ async fn derive_proof(salt: String, password: String) -> String {
         hex::encode(proof)
     });
     derived.await.expect("hashing does not panic")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stored_password_of_release_2_1_stays_valid() {
+        let stored = "c5a76cec81717971e9e7a0b65c541bf061136d8e2fa1defef7411d5f20fe69bf";
+        assert_eq!(hash(&derive_proof("salt".into(), "secret".into()).await), stored);
+        assert_eq!([USER_SETTING, REQUIRED_SETTING], ["root user", "root password required"]);
+    }
 }

@@ -1,7 +1,8 @@
 //! Copies the keys and the leases of a running etcd.
 //!
 //! 1. The `Keyspace` advances beyond the revision of the source.
-//! 2. It gets the leases, and then the keys of that revision, with all their numbers.
+//! 2. It gets the leases, and then the keys of that revision, with all their numbers. The leases
+//!    are renewed meanwhile.
 //! 3. It advances again, beyond what the source has reached meanwhile. That also ends the watchers
 //!    that have connected too early and missed the keys.
 
@@ -11,6 +12,7 @@ use concoord::Value;
 use concoord::tokio::Client;
 use concoord_core::builtin::keyspace::ENTRY_BYTES_MAX;
 use concoord_protocol::interface::INIT;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -64,11 +66,14 @@ pub enum ImportError {
     #[error("etcd: {0}")]
     Source(#[from] ClientError),
     /// The first request has failed.
-    #[error("etcd has closed the connection. If it uses TLS, it needs https, and perhaps --cert")]
-    Unreachable,
+    #[error("the connection to etcd has failed ({0}). With TLS it needs https, and perhaps --cert")]
+    Unreachable(hyper::Error),
     /// The source has not answered.
     #[error("etcd has not answered within {TIMEOUT:?}")]
     Silent,
+    /// The import has stalled for most of the time of a lease.
+    #[error("the lease {0:x} has expired during the import: repeat it with --replace")]
+    LeaseExpired(i64),
     /// A call has failed.
     #[error(transparent)]
     Target(#[from] concoord::Error),
@@ -88,8 +93,8 @@ pub async fn import(
 ) -> Result<Imported, ImportError> {
     let ResponseHeader { revision: copied_revision, cluster_id, .. } =
         header_of(source).await.map_err(|error| {
-            if let ImportError::Source(ClientError::Http(_)) = error {
-                ImportError::Unreachable
+            if let ImportError::Source(ClientError::Http(cause)) = error {
+                ImportError::Unreachable(cause)
             } else {
                 error
             }
@@ -109,11 +114,15 @@ pub async fn import(
         call("advance", Keywords::default().with("revision", past.saturating_add(1))).await
     };
     advance(copied_revision).await?;
-    let leases = copy_leases(source, target).await?;
+    let (done_tx, done_rx) = watch::channel(());
+    let renewals = copy_leases(source, target, &done_rx).await?;
+    let leases = renewals.len() as u64;
     let mut imported = Imported { copied_revision, leases, ..Imported::default() };
     copy_keys(source, target, &mut imported).await?;
     imported.source_revision = header_of(source).await?.revision;
     imported.revision = advance(imported.source_revision).await?.to().unwrap_or(0);
+    drop(done_tx);
+    renewals.join_all().await.into_iter().collect::<Result<(), _>>()?;
     Ok(imported)
 }
 
@@ -134,27 +143,59 @@ async fn header_of(source: &Connection) -> Result<ResponseHeader, ImportError> {
     Ok(response.header.unwrap_or_default())
 }
 
-/// Each lease starts with its whole time, so that its holder can move.
-async fn copy_leases(source: &Connection, target: &Client) -> Result<u64, ImportError> {
+/// Returns a task for each copied lease, which renews it.
+async fn copy_leases(
+    source: &Connection,
+    target: &Client,
+    done_rx: &watch::Receiver<()>,
+) -> Result<JoinSet<Result<(), ImportError>>, ImportError> {
     let listed: LeaseLeasesResponse = ask(source, "Lease/LeaseLeases", Empty {}).await?;
-    let mut count = 0;
+    let mut renewals = JoinSet::new();
     for group in listed.leases.chunks(LEASES_AT_ONCE) {
         let copies = group.iter().map(|it| copy_lease(source.clone(), target.clone(), it.id));
-        for is_copied in copies.collect::<JoinSet<_>>().join_all().await {
-            count += u64::from(is_copied?);
+        for copied in copies.collect::<JoinSet<_>>().join_all().await {
+            if let Some(lease) = copied? {
+                renewals.spawn(renew(target.clone(), lease, done_rx.clone()));
+            }
         }
     }
-    Ok(count)
+    Ok(renewals)
 }
 
-async fn copy_lease(source: Connection, target: Client, id: i64) -> Result<bool, ImportError> {
+/// Returns the id and the time of the lease, unless it has ended.
+async fn copy_lease(
+    source: Connection,
+    target: Client,
+    id: i64,
+) -> Result<Option<(i64, Duration)>, ImportError> {
     let request = LeaseTimeToLiveRequest { id, keys: false };
     let lease: LeaseTimeToLiveResponse = ask(&source, "Lease/LeaseTimeToLive", request).await?;
-    if lease.ttl >= 0 {
-        let keywords = Keywords::default().with("ttl", lease.granted_ttl).with("lease", id);
-        target.call("grant", &keywords.into()).await?;
+    if lease.ttl < 0 {
+        return Ok(None);
     }
-    Ok(lease.ttl >= 0)
+    let keywords = Keywords::default().with("ttl", lease.granted_ttl).with("lease", id);
+    target.call("grant", &keywords.into()).await?;
+    Ok(Some((id, Duration::from_secs(lease.granted_ttl.unsigned_abs()))))
+}
+
+/// Renews a lease until the import is done, and then once more, so that its holder can move.
+async fn renew(
+    target: Client,
+    (id, ttl): (i64, Duration),
+    mut done_rx: watch::Receiver<()>,
+) -> Result<(), ImportError> {
+    static TURNS: Semaphore = Semaphore::const_new(LEASES_AT_ONCE);
+    loop {
+        let is_done = timeout(ttl / 3, done_rx.changed()).await.is_ok();
+        let _turn = TURNS.acquire().await;
+        let renewed = target.call("renew", &Keywords::default().with("lease", id).into()).await?;
+        if Fields::from(renewed).int("ttl") <= 0 {
+            return Err(ImportError::LeaseExpired(id));
+        }
+        if is_done {
+            return Ok(());
+        }
+    }
 }
 
 async fn copy_keys(

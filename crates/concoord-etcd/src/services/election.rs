@@ -82,7 +82,7 @@ pub(crate) async fn leader(
     Ok(LeaderResponse { header, kv: Some(kv) })
 }
 
-/// Sends each leader, and each value that it proclaims.
+/// Sends the leader and each value that it proclaims. When it has gone, the present leader follows.
 pub(crate) async fn observe(
     store: &Store,
     mut requests: Requests,
@@ -93,11 +93,17 @@ pub(crate) async fn observe(
         replies.send(&LeaderResponse { header: store.header(revision), kv: Some(kv) }).await
     };
     loop {
-        let (first, revision) = first_of(store, all.clone()).await?;
-        let Some(leader) = first else {
-            follow(store, (&all.key, &all.range_end), revision, async |_| Ok(false)).await?;
-            continue;
-        };
+        let (mut first, mut revision) = first_of(store, all.clone()).await?;
+        if first.is_none() {
+            // The next change creates the only candidate, which may resign before another read.
+            let created = async |event: Event| {
+                first = event.kv;
+                Ok(false)
+            };
+            follow(store, (&all.key, &all.range_end), revision, created).await?;
+            revision = first.as_ref().map_or(revision, |kv| kv.mod_revision);
+        }
+        let Some(leader) = first else { continue };
         let key = leader.key.clone();
         send(revision, leader).await?;
         let proclaimed = async |event: Event| {
@@ -218,7 +224,7 @@ async fn follow(
     store: &Store,
     keys: (&[u8], &[u8]),
     revision: i64,
-    continues: impl AsyncFn(Event) -> Result<bool, Problem>,
+    mut continues: impl AsyncFnMut(Event) -> Result<bool, Problem>,
 ) -> Result<(), Problem> {
     let mut watchers = store.watchers();
     let (key, range_end) = (keys.0.into(), keys.1.into());

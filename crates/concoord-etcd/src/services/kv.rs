@@ -20,7 +20,7 @@ pub(crate) const DESCEND: i32 = 2;
 pub(crate) async fn range(store: &Store, request: RangeRequest) -> Result<RangeResponse, Problem> {
     let keywords = range_keywords(&store.caller, &request)?.set("limit", request.limit);
     let answer = Answer::new(store, request.serializable);
-    let mut result = answer.read(keywords).await?;
+    let mut result = answer.call("range", keywords).await?;
     answer.range(&request, store.header(result.int("revision")), result).await
 }
 
@@ -49,9 +49,10 @@ pub(crate) async fn txn(store: &Store, request: TxnRequest) -> Result<TxnRespons
         Effect::Deletes => "deleting_txn",
         Effect::Adds => store.check_alarm().map(|()| "txn")?,
     };
-    let mut result = store.fields(method, keywords).await?;
+    let answer = Answer::new(store, has_only_serializable_ranges(&request));
+    let mut result = answer.call(method, keywords).await?;
     let revision = result.int("revision");
-    match Answer::new(store, false).txn(&request, revision, result).await {
+    match answer.txn(&request, revision, result).await {
         Ok(response) => Ok(TxnResponse { header: store.header(revision), ..response }),
         Err(problem) if effect == Effect::Reads => Err(problem),
         Err(problem) => Err(incomplete(problem)),
@@ -66,6 +67,12 @@ pub(crate) async fn compact(
     store.caller.write.check_all()?;
     let present = store.call("compact", Keywords::default().with("revision", request.revision));
     Ok(HeaderResponse { header: store.header(present.await?.to().unwrap_or(0)) })
+}
+
+fn has_only_serializable_ranges(request: &TxnRequest) -> bool {
+    let mut all = request.success.iter().chain(&request.failure).map(Operation::of).peekable();
+    all.peek().is_some()
+        && all.all(|it| matches!(it, Ok(Operation::Range(range)) if range.serializable))
 }
 
 fn incomplete(problem: Problem) -> Problem {
@@ -196,11 +203,11 @@ impl<'a> Answer<'a> {
         Self { store, is_serializable, charge: store.caller.budget.count(0) }
     }
 
-    async fn read(&self, keywords: Keywords) -> Result<Fields, Problem> {
+    async fn call(&self, method: &str, keywords: Keywords) -> Result<Fields, Problem> {
         if self.is_serializable {
-            return self.store.cluster.read_locally("range", keywords).await.map(Fields::from);
+            return self.store.cluster.read_locally(method, keywords).await.map(Fields::from);
         }
-        self.store.fields("range", keywords).await
+        self.store.fields(method, keywords).await
     }
 
     async fn range(
@@ -220,7 +227,7 @@ impl<'a> Answer<'a> {
             }
             let limit = request.limit.saturating_sub_unsigned(kvs.len() as u64);
             let keywords = range_keywords(&self.store.caller, request)?;
-            part = self.read(keywords.with("limit", limit).with("rest", rest)).await?;
+            part = self.call("range", keywords.with("limit", limit).with("rest", rest)).await?;
         }
     }
 

@@ -5,6 +5,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::{Request, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -14,11 +16,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
-use tonic::codec::EncodeBody;
 use tonic::{Code, Status, Streaming};
 
 use super::connections::Socket;
-use super::replies::{Encoded, RawEncoder};
+use super::replies::with_grpc_prefix;
 use super::requests::RawDecoder;
 use crate::api::{AuthenticateResponse, Message, UserRequest};
 
@@ -119,14 +120,14 @@ impl Connection {
         path: &str,
         requests: impl Stream<Item: Message> + Send + 'static,
     ) -> Result<Responses<T>, ClientError> {
-        let encoded = requests.map(|it| Ok(Encoded(prost::Message::encode_to_vec(&it), None)));
+        let frames = requests.map(|it| Frame::data(Bytes::from(with_grpc_prefix(&it))));
         let mut request = Request::post(format!("{}{path}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         if let Some(token) = &self.token {
             request = request.header("token", token);
         }
-        let body = Body::new(EncodeBody::new_client(RawEncoder(None), encoded, None, None));
+        let body = Body::new(StreamBody::new(frames.map(Ok::<_, Status>)));
         let request = request.body(body).or(Err(ClientError::Url("the request is invalid")))?;
         let (head, body) = self.sender.clone().send_request(request).await?.into_parts();
         if let Some(status) =

@@ -75,7 +75,9 @@ impl Peer {
 
     /// Counts a request whose identity is not known yet.
     pub(crate) fn charge_stranger(&self) -> Result<Charge, Problem> {
-        self.strangers.reserve(1)
+        // Clients repeat a request after this kind of error.
+        let reason = "too many requests of this connection wait for their authentication";
+        self.strangers.reserve(1).map_err(|_| Problem::Unavailable(reason.into()))
     }
 }
 

@@ -1,19 +1,21 @@
 //! Writes responses: one message, a stream of them, or an error.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
 use bytes::{BufMut, Bytes};
 use http_body_util::{Full, StreamBody};
 use hyper::StatusCode;
 use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, EncodeBody, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
-use super::requests::{Encoding, buffer_settings};
+use super::requests::Encoding;
 use crate::api::Message;
 use crate::budget::{Budget, Charge};
 use crate::problem::Problem;
@@ -25,8 +27,9 @@ pub(crate) type Response = hyper::Response<Body>;
 const PLACES: usize = 32;
 const PLACE_BYTES: usize = 16 << 10;
 
-/// An encoded message. It counts towards a budget until the connection has taken it.
-pub(super) struct Encoded(pub(super) Vec<u8>, pub(super) Option<Charge>);
+/// An encoded message. It counts towards a budget until the connection has sent it. tonic's
+/// encoder would make a copy that counts nowhere.
+struct Encoded(Vec<u8>, Charge);
 
 impl AsRef<[u8]> for Encoded {
     fn as_ref(&self) -> &[u8] {
@@ -36,10 +39,13 @@ impl AsRef<[u8]> for Encoded {
 
 impl Encoding {
     pub(crate) fn answer(self, message: &impl Message, budget: &Budget) -> Response {
-        let encoded = self.encode(message, ["", ""], budget);
+        let encoded = Bytes::from_owner(self.encode(message, ["", ""], budget));
         match self {
-            Self::Grpc => grpc_response(tokio_stream::once(Ok(encoded))),
-            Self::Json => json_response(StatusCode::OK, Bytes::from_owner(encoded)),
+            Self::Grpc => grpc_response(tokio_stream::iter([
+                Ok(Frame::data(encoded)),
+                trailers(&Status::ok("")),
+            ])),
+            Self::Json => json_response(StatusCode::OK, encoded),
         }
     }
 
@@ -57,7 +63,7 @@ impl Encoding {
         let (messages_tx, mut messages_rx) = mpsc::channel::<Result<_, Problem>>(PLACES);
         let response = async move {
             if self == Self::Grpc {
-                return grpc_response(ReceiverStream::new(messages_rx).map(|it| Ok(it?)));
+                return grpc_response(GrpcFrames { messages_rx, problem: None });
             }
             // Clients that expect one message look only at the status of HTTP.
             let first = messages_rx.recv().await;
@@ -76,7 +82,7 @@ impl Encoding {
     /// `around` is what precedes and what follows a JSON message.
     fn encode(self, message: &impl Message, around: [&str; 2], budget: &Budget) -> Encoded {
         let bytes = match self {
-            Self::Grpc => message.encode_to_vec(),
+            Self::Grpc => with_grpc_prefix(message),
             Self::Json => {
                 let mut text = String::from(around[0]);
                 message.write(&mut text, &[]);
@@ -84,7 +90,7 @@ impl Encoding {
             }
         };
         let charge = budget.count(bytes.len());
-        Encoded(bytes, Some(charge))
+        Encoded(bytes, charge)
     }
 }
 
@@ -127,10 +133,25 @@ pub(crate) fn json_response(status: StatusCode, json: impl Into<Bytes>) -> Respo
 }
 
 fn grpc_response(
-    messages: impl Stream<Item = Result<Encoded, Status>> + Send + 'static,
+    frames: impl Stream<Item = Result<Frame<Bytes>, Status>> + Send + 'static,
 ) -> Response {
-    let body = EncodeBody::new_server(RawEncoder(None), messages, None, Default::default(), None);
-    with_type("application/grpc", Body::new(body))
+    with_type("application/grpc", Body::new(StreamBody::new(frames)))
+}
+
+/// Encodes a message after the flag for compression and its length.
+pub(super) fn with_grpc_prefix(message: &impl Message) -> Vec<u8> {
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(5 + length);
+    bytes.put_u8(0);
+    bytes.put_u32(length.try_into().expect("a budget is less than 4 GiB"));
+    message.encode(&mut bytes).expect("a vector grows");
+    bytes
+}
+
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut headers = HeaderMap::new();
+    status.add_header(&mut headers)?;
+    Ok(Frame::trailers(headers))
 }
 
 fn with_type(content_type: &'static str, body: Body) -> Response {
@@ -166,24 +187,82 @@ const fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Passes encoded messages to tonic. It holds the charge of the last one, whose copy may be unsent.
-pub(super) struct RawEncoder(pub(super) Option<Charge>);
+/// The body of a gRPC stream. The connection reads it up to the trailers.
+struct GrpcFrames {
+    messages_rx: mpsc::Receiver<Result<Encoded, Problem>>,
+    /// The error that follows the last frame.
+    problem: Option<Problem>,
+}
 
-impl Encoder for RawEncoder {
-    type Item = Encoded;
-    type Error = Status;
+impl Stream for GrpcFrames {
+    type Item = Result<Frame<Bytes>, Status>;
 
-    fn encode(
-        &mut self,
-        Encoded(bytes, charge): Encoded,
-        to: &mut EncodeBuf<'_>,
-    ) -> Result<(), Status> {
-        to.put_slice(&bytes);
-        self.0 = charge;
-        Ok(())
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = match self.problem.take() {
+            Some(problem) => Some(Err(problem)),
+            None => ready!(self.messages_rx.poll_recv(context)),
+        };
+        Poll::Ready(Some(match next {
+            Some(Ok(first)) => Ok(Frame::data(Bytes::from_owner(self.join_waiting(first)))),
+            Some(Err(problem)) => trailers(&problem.into()),
+            None => trailers(&Status::ok("")),
+        }))
+    }
+}
+
+impl GrpcFrames {
+    /// Appends waiting messages to a small one, since each frame may take a system call.
+    fn join_waiting(&mut self, Encoded(mut bytes, charge): Encoded) -> Encoded {
+        while bytes.len() < PLACE_BYTES && self.problem.is_none() {
+            match self.messages_rx.try_recv() {
+                Ok(Ok(next)) => {
+                    bytes.extend(next.0);
+                    charge.take_over(&next.1);
+                }
+                Ok(Err(problem)) => self.problem = Some(problem),
+                Err(_) => break,
+            }
+        }
+        Encoded(bytes, charge)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::*;
+    use crate::api::PutRequest;
+
+    #[tokio::test]
+    async fn answer_counts_until_its_bytes_are_dropped() {
+        let message = PutRequest { value: vec![0; 600], ..Default::default() };
+        for encoding in [Encoding::Grpc, Encoding::Json] {
+            let budget = Budget::of(1000);
+            let unsent = encoding.answer(&message, &budget).frame().await;
+            assert!(budget.reserve(500).is_err());
+            drop(unsent);
+            assert!(budget.reserve(1000).is_ok());
+        }
     }
 
-    fn buffer_settings(&self) -> BufferSettings {
-        buffer_settings()
+    #[tokio::test]
+    async fn waiting_messages_share_a_frame_that_counts_for_all_and_precedes_the_error() {
+        let message = PutRequest { value: vec![0; 300], ..Default::default() };
+        let budget = Budget::of(1000);
+        let (response, replies) = Encoding::Grpc.stream(budget.clone());
+        for _ in 0..3 {
+            replies.send(&message).await.unwrap();
+        }
+        let problem = replies.send(&message).await.unwrap_err();
+        replies.fail(problem).await;
+        let mut body = response.await;
+        let unsent = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        let end = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+        assert_eq!(unsent, with_grpc_prefix(&message).repeat(3));
+        assert_eq!(Status::from_header_map(&end).unwrap().code(), Code::ResourceExhausted);
+        assert!(budget.reserve(100).is_err());
+        drop(unsent);
+        assert!(budget.reserve(1000).is_ok());
     }
 }

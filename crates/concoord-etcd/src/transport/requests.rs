@@ -2,6 +2,8 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -30,10 +32,8 @@ const JSON_VALUES_MAX: usize = 16 * REQUESTS_MAX;
 /// How long the only message of a request may take to arrive.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The initial size of tonic's buffers, and the bytes after which it sends.
-pub(super) fn buffer_settings() -> BufferSettings {
-    BufferSettings::new(256, 32 << 10)
-}
+/// The initial size of the buffer for gRPC messages.
+const BUFFER_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
@@ -43,9 +43,8 @@ pub(crate) enum Encoding {
 
 pub(crate) struct Requests {
     source: Source,
-    /// The bytes that have arrived since the last message was handled.
-    charge: Arc<Charge>,
-    has_returned: bool,
+    /// The bytes that have arrived since the last message.
+    arrived: Arc<AtomicUsize>,
 }
 
 enum Source {
@@ -55,15 +54,16 @@ enum Source {
 
 impl Requests {
     pub(crate) fn new(encoding: Encoding, body: Incoming, budget: &Budget) -> Self {
-        let charge = Arc::new(budget.count(0));
-        let body = Metered { body, charge: Arc::clone(&charge) };
+        let arrived = Arc::default();
+        let body = Metered { body, arrived: Arc::clone(&arrived), charge: budget.count(0) };
         let source = match encoding {
             Encoding::Grpc => {
-                Source::Grpc(Streaming::new_request(RawDecoder, body, None, Some(GRPC_BYTES_MAX)))
+                let limit = GRPC_BYTES_MAX.min(budget.limit());
+                Source::Grpc(Streaming::new_request(RawDecoder, body, None, Some(limit)))
             }
             Encoding::Json => Source::Json(body, JsonSplitter::default()),
         };
-        Self { source, charge, has_returned: false }
+        Self { source, arrived }
     }
 
     /// Returns the only message. In JSON, an empty body stands for one without fields.
@@ -75,9 +75,6 @@ impl Requests {
 
     /// Returns the next message; `None` after the last one. It may be cancelled.
     pub(crate) async fn next<T: Message>(&mut self) -> Result<Option<T>, Problem> {
-        if std::mem::take(&mut self.has_returned) {
-            self.charge.clear();
-        }
         let (encoding, bytes) = match &mut self.source {
             Source::Grpc(stream) => (Encoding::Grpc, stream.message().await.map_err(unreadable)?),
             Source::Json(body, splitter) => loop {
@@ -90,7 +87,7 @@ impl Requests {
                 }
             },
         };
-        self.has_returned = true;
+        self.arrived.store(0, Relaxed);
         bytes.map(|bytes| decode(encoding, &bytes)).transpose()
     }
 }
@@ -143,10 +140,11 @@ pub fn decode_for_fuzzing(bytes: &[u8]) {
     }
 }
 
-/// A body whose bytes count towards a budget.
+/// A body whose largest message counts towards a budget, since the buffer keeps that size.
 struct Metered {
     body: Incoming,
-    charge: Arc<Charge>,
+    arrived: Arc<AtomicUsize>,
+    charge: Charge,
 }
 
 impl Body for Metered {
@@ -159,7 +157,8 @@ impl Body for Metered {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Poll::Ready(ready!(Pin::new(&mut self.body).poll_frame(context)).map(|frame| {
             let frame = frame.map_err(|error| Status::aborted(error.to_string()))?;
-            self.charge.add(frame.data_ref().map_or(0, Bytes::len))?;
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            self.charge.raise_to(self.arrived.fetch_add(bytes, Relaxed) + bytes)?;
             Ok(frame)
         }))
     }
@@ -177,7 +176,7 @@ impl Decoder for RawDecoder {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffer_settings()
+        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use super::watcher_index::{Watcher, WatcherIndex};
 use crate::api::{DELETE, Event, KeyValue};
+use crate::budget::Budget;
 use crate::cluster::Cluster;
 use crate::fields::{Fields, Keywords, items};
 use crate::problem::Problem;
@@ -95,9 +96,18 @@ impl Feed {
     /// Takes the next changes. Returns whether there may be more.
     async fn advance(&self) -> Result<bool, Problem> {
         let known = self.revision();
-        let page = self
-            .read_replica(Keywords::of_keys(&[0], &[0]).with("previous", true), known + 1)
-            .await;
+        let mut bytes = 0;
+        // Of a revision that exceeds the window, the feed needs only the keys.
+        let shorten = |mut event: Event| {
+            bytes += memory(&event);
+            if bytes > WINDOW_BYTES_MAX {
+                event.prev_kv = None;
+                event.kv = event.kv.map(|kv| KeyValue { value: Vec::new(), ..kv });
+            }
+            Ok(event)
+        };
+        let all = Keywords::of_keys(&[0], &[0]).with("previous", true);
+        let page = self.read_replica(all, known + 1, shorten).await;
         let (events, revision, has_more) = match page {
             Ok(page) => (Some(page.events), page.revision, page.is_cut),
             Err(Problem::Keyspace(KeyspaceError::Compacted)) => {
@@ -120,6 +130,10 @@ impl Feed {
             // Each watcher finds out for itself that it has missed changes.
             None => {
                 index.all().for_each(|watcher| watcher.mark(known + 1, revision));
+                self.skip_to(revision);
+            }
+            Some(events) if bytes > WINDOW_BYTES_MAX => {
+                index.mark(&events);
                 self.skip_to(revision);
             }
             Some(events) => {
@@ -145,11 +159,14 @@ impl Feed {
         &self,
         watcher: &Watcher,
         (first, last): (i64, i64),
+        budget: &Budget,
     ) -> Result<Page, Problem> {
         if first < self.window.borrow().start {
             let _turn = self.catching_up.acquire().await;
             let keywords = watcher.keywords.clone().set("previous", watcher.wants_previous);
-            return self.read_replica(keywords.with("until", last), first).await;
+            let charge = budget.count(0);
+            let count = |event| charge.add(memory(&event)).map(|()| event);
+            return self.read_replica(keywords.with("until", last), first, count).await;
         }
         let events = &self.window.borrow().events;
         let later = events.range(events.partition_point(|event| event.place().1 < first)..);
@@ -168,13 +185,21 @@ impl Feed {
         Ok(Page { events: found, revision: last, is_cut: false })
     }
 
-    /// Reads the changes of at least the revision `start`, if the replica has it.
-    async fn read_replica(&self, keywords: Keywords, start: i64) -> Result<Page, Problem> {
+    /// Reads the changes of at least the revision `start`, if the replica has it. Each one passes
+    /// through `admit`, which limits their memory.
+    async fn read_replica(
+        &self,
+        keywords: Keywords,
+        start: i64,
+        mut admit: impl FnMut(Event) -> Result<Event, Problem>,
+    ) -> Result<Page, Problem> {
         let (mut events, mut position) = (Vec::<Event>::new(), 0);
         loop {
             let keywords = keywords.clone().with("start", start).set("position", position);
             let mut part = Fields::from(self.cluster.read_locally("changes", keywords).await?);
-            events.extend(part.list("changes").into_iter().map(event));
+            for change in part.list("changes") {
+                events.push(admit(event(change))?);
+            }
             let revision = part.int("revision");
             position = part.int("position");
             if position == 0 || revision >= start {

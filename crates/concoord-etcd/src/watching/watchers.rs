@@ -107,7 +107,7 @@ impl Watchers {
         let id = self.inbox.due.borrow_mut().pop_front();
         let Some(watcher) = id.and_then(|id| self.by_id.get(&id)).cloned() else { return Ok(None) };
         let Some(due) = watcher.due.get() else { return Ok(None) };
-        let page = match self.feed.read(&watcher, due).await {
+        let page = match self.feed.read(&watcher, due, &self.budget).await {
             Err(Problem::Keyspace(KeyspaceError::Compacted)) => {
                 self.remove(watcher.id);
                 let compacted = self.feed.cluster.refresh().await?.compacted;

@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import signal
 import subprocess
 
 import grpc
@@ -9,7 +10,7 @@ import pytest
 from certificates import Authority
 from clients import ALL_KEYS, Grpc, revision_of
 from comparison import first_difference
-from servers import BIN, Etcd, run
+from servers import BIN, Etcd, run, wait_for
 
 LEASES = {1: 1000, 2**63 - 1: 2000, 77: 3000}
 
@@ -44,6 +45,31 @@ def test_import_replaces_keys_only_on_request(etcd, cluster, connect):
     run(*command, "--replace")
     assert_same(source, target)
     assert revision(target) > 11
+
+
+def test_leases_outlast_a_slow_import(processes, etcd, cluster, connect):
+    source, target = connect(etcd.address), connect(cluster.addresses[0])
+    for i in range(100):
+        source.ok("Put", key=b"large/%d" % i, value=bytes(10**6))
+    source.ok("LeaseGrant", ID=1, TTL=6)
+    for key in b"a", b"z":
+        source.ok("Put", key=key, lease=1)
+    command = processes.start("import", *cluster.command("etcd", "import", etcd.url))
+    wait_for("the lease", lambda: "leases" in target.ok("LeaseLeases"), interval_s=0.001)
+    etcd.process.send_signal(signal.SIGSTOP)
+    target.ok("LeaseGrant", ID=2, TTL=7)
+    wait_for("a longer lease to end", lambda: target.ok("LeaseTimeToLive", ID=2).get("TTL") == "-1")
+    etcd.process.send_signal(signal.SIGCONT)
+    assert command.wait() == 0, processes.log("import")
+    assert len(target.ok("LeaseTimeToLive", ID=1, keys=True)["keys"]) == 2
+
+
+def test_import_logs_in_as_a_user(etcd, cluster, connect, monkeypatch):
+    for words in "put a 1", "user add root:secret", "auth enable":
+        run(BIN / "etcdctl", "--endpoints", etcd.url, *words.split())
+    monkeypatch.setenv("ETCDCTL_PASSWORD", "secret")
+    run(*cluster.command("etcd", "import", etcd.url, "--user", "root"))
+    assert connect(cluster.addresses[0]).ok("Range", key=b"a")["count"] == "1"
 
 
 def test_import_shows_a_client_certificate(processes, cluster, connect):

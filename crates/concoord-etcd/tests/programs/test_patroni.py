@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import psycopg
+from certificates import Authority
 from servers import CONCOORD, VENV, Cluster, fetch, kill, kill_tree, run, wait_for
 
 # The shortest times that Patroni accepts, with room for retries.
@@ -11,13 +12,17 @@ TIMES = {"ttl": 20, "loop_wait": 1, "retry_timeout": 9}
 
 
 def test_patroni_keeps_its_primary_when_a_replica_dies_and_fails_over_when_that_dies(processes):
-    cluster = Cluster(processes, witness=True).start()
+    authority = Authority(processes.folder)
+    certificate, key = authority.issue("replica")
+    cluster = Cluster(processes, witness=True, tls=authority.client("probe"))
+    cluster.start("--etcd-cert-file", certificate, "--etcd-key-file", key)
     token = run(
         CONCOORD, "key", "client", "patroni", "--write-keys", "/service/", "--key", cluster.key
     ).strip()
-    primary = Node(processes, 0, cluster, token)
+    access = {"cacert": str(authority.file), "username": "patroni", "password": token}
+    primary = Node(processes, 0, cluster, access)
     wait_for("a primary", lambda: primary.answers("primary"), 120, 0.3)
-    standby = Node(processes, 1, cluster, token)
+    standby = Node(processes, 1, cluster, access)
     wait_for("a standby", lambda: standby.answers("replica"), 120, 0.3)
 
     # A demotion would end this connection.
@@ -46,7 +51,7 @@ def test_patroni_keeps_its_primary_when_a_replica_dies_and_fails_over_when_that_
 
 
 class Node:
-    def __init__(self, processes, i, cluster, token):
+    def __init__(self, processes, i, cluster, access):
         self.processes, self.name, self.port = processes, f"patroni{i}", 5432 + i
         self.api, self.data = f"127.0.0.1:{8008 + i}", processes.folder / f"postgres{i}"
         programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
@@ -56,7 +61,7 @@ class Node:
             "scope": "test",
             "name": self.name,
             "restapi": {"listen": self.api, "connect_address": self.api},
-            "etcd3": {"hosts": cluster.addresses, "username": "patroni", "password": token},
+            "etcd3": {"hosts": cluster.addresses, "protocol": "https", **access},
             "bootstrap": {
                 "dcs": TIMES,
                 "initdb": ["no-sync", {"locale": "C"}, {"encoding": "UTF8"}],

@@ -947,8 +947,11 @@ class Keyspace:
     def compact(self, revision: int) -> int:
         """Delete the versions that ended up to a revision. Return the present revision."""
     @_call
-    def limit_history(self, size: int) -> None:
-        """Set how many bytes old versions may take before the oldest revisions are compacted."""
+    def limit_history(self, size: int | None) -> None:
+        """Set how many bytes old versions may take until a compaction. `None` undoes that."""
+    @_call
+    def fit_history(self, size: int) -> None:
+        """Set that limit, unless `limit_history` has set it. `--etcd` adapts it to the quotas."""
     @_call
     def advance(self, revision: int) -> int:
         """Continue with a new revision of at least this one, and compact up to it. Return it."""

@@ -215,6 +215,10 @@ def _exports() -> Iterator[str]:
     """Yield the public modules, and what they export."""
     found = pkgutil.walk_packages(concoord.__path__, "concoord.")
     modules = ["concoord", *(each.name for each in found if "._" not in each.name)]
+    # Built-in classes from release 2.1 on have modules without files.
+    for dotted in sorted(getattr(concoord._concoord, "BUILTIN_CLASSES", ())):
+        both = (f"concoord.{package}.{dotted.split('.')[2]}" for package in ("object", "proxy"))
+        modules += [name for name in both if name not in modules]
     for name in modules:
         yield name
         module = importlib.import_module(name)

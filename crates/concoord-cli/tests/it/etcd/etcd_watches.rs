@@ -146,3 +146,18 @@ async fn revision_above_the_size_of_a_reply_is_whole_or_in_fragments() {
     assert_eq!((past.count, past.more), (12, true));
     assert!(past.kvs == deleted.prev_kvs[..11]);
 }
+
+#[tokio::test]
+async fn revision_above_the_window_of_the_feed_keeps_its_values() {
+    let (_replica, etcd) = single().await;
+    for key in 10..30 {
+        etcd.put(&key.to_string(), &"x".repeat(1_000_000)).await;
+    }
+    let mut watch = etcd.stream().await;
+    watch.create(WatchCreateRequest { key: "29".into(), ..all_keys() }).await;
+    etcd.delete("1", "3").await;
+    let [deletion] = <[_; 1]>::try_from(watch.next().await.events).ok().unwrap();
+    assert_eq!(deletion.prev_kv.unwrap().value.len(), 1_000_000);
+    let next = etcd.put("29", "").await;
+    assert_eq!(watch.revisions_until(next).await, [next]);
+}

@@ -77,6 +77,12 @@ impl KeyRange {
         longer.unwrap_or_else(|| start.split_at(equal).0)
     }
 
+    /// Returns the part before a key.
+    pub(super) fn before(&self, key: &[u8]) -> Self {
+        let end = self.end.as_deref().map_or(key, |end| end.min(key));
+        Self { start: self.start.clone(), end: Some(end.to_vec()) }
+    }
+
     /// Returns the part after a key.
     pub(super) fn after(&self, key: &[u8]) -> Self {
         Self { start: self.start.clone().max([key, &[0]].concat()), end: self.end.clone() }

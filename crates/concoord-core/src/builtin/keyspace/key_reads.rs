@@ -119,6 +119,11 @@ fn selected<'a>(
         let Stamp { create_revision, mod_revision, .. } = change.stamp;
         is_between(create_revision, range.created) && is_between(mod_revision, range.modified)
     };
+    if !range.needs_sorting() && range.is_descending {
+        let rest = after.map(|key| range.keys.before(key));
+        let entries = versions.range(rest.as_ref().unwrap_or(&range.keys), at);
+        return Box::new(entries.rev().filter(passes));
+    }
     if !range.needs_sorting() {
         let rest = after.map(|key| range.keys.after(key));
         return Box::new(versions.range(rest.as_ref().unwrap_or(&range.keys), at).filter(passes));

@@ -139,7 +139,7 @@ impl From<Rest> for Value {
 
 impl Range {
     pub(super) fn needs_sorting(&self) -> bool {
-        self.sort_by != EntryPart::Key || self.is_descending
+        self.sort_by != EntryPart::Key
     }
 
     /// Returns the request for all entries of a range, or only for their number.

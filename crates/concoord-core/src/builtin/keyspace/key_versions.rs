@@ -192,7 +192,11 @@ impl KeyVersions {
     }
 
     /// Returns the keys of a range that exist in a state, in order.
-    pub(super) fn range(&self, keys: &KeyRange, at: At) -> impl Iterator<Item = &Change> + use<'_> {
+    pub(super) fn range(
+        &self,
+        keys: &KeyRange,
+        at: At,
+    ) -> impl DoubleEndedIterator<Item = &Change> + use<'_> {
         self.keys.range::<[u8], _>(keys.bounds()).filter_map(move |(_, it)| it.at(at))
     }
 
