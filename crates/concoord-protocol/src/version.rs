@@ -48,7 +48,7 @@ impl Version {
     /// The version of release 2.1.
     pub const V2: Self = Self(2);
     /// The latest version whose formats are final. Tests keep its messages and files.
-    pub const RELEASED: Self = Self::V1;
+    pub const RELEASED: Self = Self::V2;
 }
 
 impl Versions {
