@@ -92,6 +92,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn raised_charge_keeps_its_peak() {
+        let budget = Budget::of(10);
+        let charge = budget.count(0);
+        assert_eq!([6, 8, 2, 11].map(|it| charge.raise_to(it).is_ok()), [true, true, true, false]);
+        assert!(budget.reserve(2).is_ok() && budget.reserve(3).is_err());
+    }
+
+    #[test]
     fn bytes_count_until_their_charge_is_dropped() {
         let budget = Budget::default();
         let (first, answer) = (budget.reserve(BYTES_MAX).unwrap(), budget.count(10));

@@ -159,7 +159,7 @@ impl Router {
                 return Ok(encoding.answer(&members, &Budget::default()));
             }
             Err(problem @ (Problem::NoIdentity | Problem::InvalidToken)) => {
-                // Also in a flood, this error makes a client log in again.
+                // In a flood, skip the record but keep the error: it makes a client log in again.
                 if let Ok(_charge) = peer.charge_stranger() {
                     let reason = format!("{problem}: {method}");
                     self.cluster.replica.record_refusal(peer.ip, None, reason).await;

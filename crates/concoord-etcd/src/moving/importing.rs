@@ -12,9 +12,8 @@ use concoord::Value;
 use concoord::tokio::Client;
 use concoord_core::builtin::keyspace::ENTRY_BYTES_MAX;
 use concoord_protocol::interface::INIT;
-use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::api::{
     Empty, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Message,
@@ -114,16 +113,20 @@ pub async fn import(
         call("advance", Keywords::default().with("revision", past.saturating_add(1))).await
     };
     advance(copied_revision).await?;
-    let (done_tx, done_rx) = watch::channel(());
-    let renewals = copy_leases(source, target, &done_rx).await?;
-    let leases = renewals.len() as u64;
-    let mut imported = Imported { copied_revision, leases, ..Imported::default() };
-    copy_keys(source, target, &mut imported).await?;
-    imported.source_revision = header_of(source).await?.revision;
-    imported.revision = advance(imported.source_revision).await?.to().unwrap_or(0);
-    drop(done_tx);
-    renewals.join_all().await.into_iter().collect::<Result<(), _>>()?;
-    Ok(imported)
+    let mut renewals = copy_leases(source, target).await?;
+    let mut imported =
+        Imported { copied_revision, leases: renewals.len() as u64, ..Imported::default() };
+    let rest = async {
+        copy_keys(source, target, &mut imported).await?;
+        imported.source_revision = header_of(source).await?.revision;
+        imported.revision = advance(imported.source_revision).await?.to().unwrap_or(0);
+        Ok(imported)
+    };
+    tokio::select! {
+        biased;
+        Some(error) = renewals.join_next() => Err(error.expect("a renewal does not panic")),
+        imported = rest => imported,
+    }
 }
 
 async fn ask<T: Message>(
@@ -147,15 +150,15 @@ async fn header_of(source: &Connection) -> Result<ResponseHeader, ImportError> {
 async fn copy_leases(
     source: &Connection,
     target: &Client,
-    done_rx: &watch::Receiver<()>,
-) -> Result<JoinSet<Result<(), ImportError>>, ImportError> {
+) -> Result<JoinSet<ImportError>, ImportError> {
     let listed: LeaseLeasesResponse = ask(source, "Lease/LeaseLeases", Empty {}).await?;
     let mut renewals = JoinSet::new();
     for group in listed.leases.chunks(LEASES_AT_ONCE) {
-        let copies = group.iter().map(|it| copy_lease(source.clone(), target.clone(), it.id));
-        for copied in copies.collect::<JoinSet<_>>().join_all().await {
-            if let Some(lease) = copied? {
-                renewals.spawn(renew(target.clone(), lease, done_rx.clone()));
+        let mut copies: JoinSet<_> =
+            group.iter().map(|it| copy_lease(source.clone(), target.clone(), it.id)).collect();
+        while let Some(copied) = copies.join_next().await {
+            if let Some((id, ttl)) = copied.expect("a copy does not panic")? {
+                renewals.spawn(renew(target.clone(), id, ttl));
             }
         }
     }
@@ -178,22 +181,15 @@ async fn copy_lease(
     Ok(Some((id, Duration::from_secs(lease.granted_ttl.unsigned_abs()))))
 }
 
-/// Renews a lease until the import is done, and then once more, so that its holder can move.
-async fn renew(
-    target: Client,
-    (id, ttl): (i64, Duration),
-    mut done_rx: watch::Receiver<()>,
-) -> Result<(), ImportError> {
-    static TURNS: Semaphore = Semaphore::const_new(LEASES_AT_ONCE);
+/// Renews a lease until that fails. It keeps two thirds of its time, so that its holder can move.
+async fn renew(target: Client, id: i64, ttl: Duration) -> ImportError {
     loop {
-        let is_done = timeout(ttl / 3, done_rx.changed()).await.is_ok();
-        let _turn = TURNS.acquire().await;
-        let renewed = target.call("renew", &Keywords::default().with("lease", id).into()).await?;
-        if Fields::from(renewed).int("ttl") <= 0 {
-            return Err(ImportError::LeaseExpired(id));
-        }
-        if is_done {
-            return Ok(());
+        sleep(ttl / 3).await;
+        let renewed = target.call("renew", &Keywords::default().with("lease", id).into()).await;
+        match renewed.map(|fields| Fields::from(fields).int("ttl")) {
+            Ok(1..) => {}
+            Ok(_) => return ImportError::LeaseExpired(id),
+            Err(error) => return error.into(),
         }
     }
 }

@@ -82,7 +82,8 @@ pub(crate) async fn leader(
     Ok(LeaderResponse { header, kv: Some(kv) })
 }
 
-/// Sends the leader and each value that it proclaims. When it has gone, the present leader follows.
+/// Sends the leader and each value that it proclaims. When it has gone, the present leader follows,
+/// so one that has come and gone in between is skipped.
 pub(crate) async fn observe(
     store: &Store,
     mut requests: Requests,

@@ -63,7 +63,7 @@ impl Encoding {
         let (messages_tx, mut messages_rx) = mpsc::channel::<Result<_, Problem>>(PLACES);
         let response = async move {
             if self == Self::Grpc {
-                return grpc_response(GrpcFrames { messages_rx, problem: None });
+                return grpc_response(GrpcFrames { messages_rx, problem: None, has_ended: false });
             }
             // Clients that expect one message look only at the status of HTTP.
             let first = messages_rx.recv().await;
@@ -187,11 +187,12 @@ const fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// The body of a gRPC stream. The connection reads it up to the trailers.
+/// The body of a gRPC stream.
 struct GrpcFrames {
     messages_rx: mpsc::Receiver<Result<Encoded, Problem>>,
     /// The error that follows the last frame.
     problem: Option<Problem>,
+    has_ended: bool,
 }
 
 impl Stream for GrpcFrames {
@@ -200,8 +201,10 @@ impl Stream for GrpcFrames {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = match self.problem.take() {
             Some(problem) => Some(Err(problem)),
+            None if self.has_ended => return Poll::Ready(None),
             None => ready!(self.messages_rx.poll_recv(context)),
         };
+        self.has_ended = !matches!(next, Some(Ok(_)));
         Poll::Ready(Some(match next {
             Some(Ok(first)) => Ok(Frame::data(Bytes::from_owner(self.join_waiting(first)))),
             Some(Err(problem)) => trailers(&problem.into()),
@@ -259,6 +262,7 @@ mod tests {
         let mut body = response.await;
         let unsent = body.frame().await.unwrap().unwrap().into_data().unwrap();
         let end = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+        assert!(body.frame().await.is_none());
         assert_eq!(unsent, with_grpc_prefix(&message).repeat(3));
         assert_eq!(Status::from_header_map(&end).unwrap().code(), Code::ResourceExhausted);
         assert!(budget.reserve(100).is_err());

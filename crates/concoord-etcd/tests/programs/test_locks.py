@@ -2,10 +2,12 @@
 
 import base64
 import contextlib
+import queue
 import random
+import signal
 
 import pytest
-from clients import Json, outcome, revision_of
+from clients import Grpc, Json, outcome, revision_of
 from comparison import SEEDS, Pair
 from servers import wait_for
 
@@ -149,6 +151,23 @@ def test_call_that_has_lost_its_key_leaves_that_of_a_later_call(pair):
     contenders.settle()
     contenders.enter(1)
     assert [kv["lease"] for kv in contenders.queue()] == ["2", "1"]
+
+
+def test_observer_gets_a_first_leader_that_resigns_at_once(cluster):
+    lagging = (cluster.leader() + 1) % 3
+    with (
+        contextlib.closing(Grpc(cluster.addresses[lagging])) as far,
+        contextlib.closing(Grpc(cluster.addresses[lagging - 1])) as near,
+        contextlib.closing(far.stream("Observe")) as observer,
+    ):
+        observer.send(name=NAME)
+        with pytest.raises(queue.Empty):
+            observer.receive(patience_s=2)
+        cluster.replicas[lagging].send_signal(signal.SIGSTOP)
+        key = base64.b64decode(near.ok("Campaign", name=NAME, value=b"1")["leader"]["key"])
+        near.ok("DeleteRange", key=key)
+        cluster.replicas[lagging].send_signal(signal.SIGCONT)
+        assert base64.b64decode(observer.receive()["kv"]["key"]) == key
 
 
 def test_json_locks_and_elects_like_etcd(etcd, cluster):

@@ -59,6 +59,7 @@ def test_leases_outlast_a_slow_import(processes, etcd, cluster, connect):
     etcd.process.send_signal(signal.SIGSTOP)
     target.ok("LeaseGrant", ID=2, TTL=7)
     wait_for("a longer lease to end", lambda: target.ok("LeaseTimeToLive", ID=2).get("TTL") == "-1")
+    assert command.poll() is None, "the import has ended before etcd was paused"
     etcd.process.send_signal(signal.SIGCONT)
     assert command.wait() == 0, processes.log("import")
     assert len(target.ok("LeaseTimeToLive", ID=1, keys=True)["keys"]) == 2

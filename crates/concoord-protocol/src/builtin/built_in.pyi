@@ -948,10 +948,10 @@ class Keyspace:
         """Delete the versions that ended up to a revision. Return the present revision."""
     @_call
     def limit_history(self, size: int | None) -> None:
-        """Set how many bytes old versions may take until a compaction. `None` undoes that."""
+        """Set how many bytes old versions may take. `None` restores the default."""
     @_call
     def fit_history(self, size: int) -> None:
-        """Set that limit, unless `limit_history` has set it. `--etcd` adapts it to the quotas."""
+        """Set the limit of old versions, unless `limit_history` has set it. For `--etcd`."""
     @_call
     def advance(self, revision: int) -> int:
         """Continue with a new revision of at least this one, and compact up to it. Return it."""
