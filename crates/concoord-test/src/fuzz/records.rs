@@ -2,7 +2,6 @@
 
 use std::sync::OnceLock;
 
-use bytes::Bytes;
 use concoord_core::format::durable::{Content, Recovered, Snapshot};
 use concoord_core::replica::{Action, Event, Replica, StoreAction};
 use concoord_protocol::call::{Call, ConnectionId, IdempotencyKey, ObjectName, SessionId};
@@ -119,7 +118,7 @@ fn checkpoint() -> Checkpoint {
             sequence,
             object: object(class),
             method: method.into(),
-            arguments: Bytes::from(arguments.encode().expect("they are small")),
+            arguments: arguments.encode().expect("they are small"),
             idempotency_key: (sequence == 2).then(|| IdempotencyKey::new("once")),
             ..Call::default()
         })
