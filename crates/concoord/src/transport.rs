@@ -16,6 +16,8 @@
 mod async_stream;
 mod blocking_stream;
 mod memory;
+#[cfg(feature = "tokio")]
+mod unix_socket;
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -30,6 +32,8 @@ pub(crate) use self::blocking_stream::BlockingStream;
 pub use self::memory::{
     MemoryConnector, MemoryListener, MemoryStream, PipeReader, PipeWriter, block_on,
 };
+#[cfg(feature = "tokio")]
+pub use self::unix_socket::{UnixReader, UnixWriter};
 
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
 /// The listener does not block.

@@ -124,12 +124,12 @@ impl Dialer {
             let token = Token::sign(&key, &Identity::Replica).expect("this identity is valid");
             let (stream, channel) = match open_unix_socket(address) {
                 Ok((stream, _)) => {
-                    (TcpStream::from_std(stream)?, Channel::unix_client(Some(&token)))
+                    (AsyncStream::of_unix_socket(stream)?, Channel::unix_client(Some(&token)))
                 }
-                Err(_) => (self.connect(address).await?, Channel::tls_client(&token)),
+                Err(_) => (self.connect(address).await?.into(), Channel::tls_client(&token)),
             };
             let hello = Hello::Peer(self.replica.hello(purpose));
-            let (connection, reader, welcome) = match greet(stream.into(), channel, &hello).await {
+            let (connection, reader, welcome) = match greet(stream, channel, &hello).await {
                 Ok((.., Welcome::Denied(_))) => continue,
                 Err(error) if error.is_wrong_key() => continue,
                 greeted => greeted?,

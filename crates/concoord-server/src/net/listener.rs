@@ -103,10 +103,8 @@ impl Listener {
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
                 let (stream, _) = accepted?;
                 let uid = stream.peer_cred()?.uid();
-                // Wrap the Unix socket in a `TcpStream`. Reads and writes work the same, so the
-                // rest of the server needs only one type.
-                let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
-                return Ok(Accepted::Local { stream: stream.into(), uid });
+                let stream = AsyncStream::of_unix_socket(OwnedFd::from(stream.into_std()?).into())?;
+                return Ok(Accepted::Local { stream, uid });
             }
             stream = self.same_process.accept() => {
                 return Ok(Accepted::Local { stream: stream.into(), uid: geteuid().as_raw() });

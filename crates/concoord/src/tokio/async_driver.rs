@@ -27,7 +27,7 @@ use crate::transport::{AsyncStream, connect_on_same_host, tls_channel};
 /// How often the task wakes the session while nothing happens.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Minimum buffer space for a read.
+/// Maximum bytes of one read.
 const READ_BYTES: usize = 16 << 10;
 
 /// How long a closed client tries to end the session at the cluster.
@@ -82,7 +82,7 @@ enum Socket {
         link: u64,
         stream: AsyncStream,
         channel: Channel,
-        arrived: BytesMut,
+        arrived: Vec<u8>,
         inbox: BytesMut,
     },
 }
@@ -198,7 +198,7 @@ impl Driver {
                     link,
                     stream,
                     channel,
-                    arrived: BytesMut::new(),
+                    arrived: vec![0; READ_BYTES],
                     inbox: BytesMut::new(),
                 };
             }
@@ -209,13 +209,12 @@ impl Driver {
             SocketEvent::Read(Ok(0)) => {
                 self.session.connection_lost(now, "it closed the connection".into());
             }
-            SocketEvent::Read(Ok(_)) => {
+            SocketEvent::Read(Ok(bytes)) => {
                 if let Socket::Open { channel, arrived, inbox, .. } = socket {
-                    match channel.receive(arrived, inbox) {
+                    match channel.receive(arrived.split_at(bytes).0, inbox) {
                         Ok(()) => self.session.received(now, inbox),
                         Err(error) => self.session.channel_failed(now, &error),
                     }
-                    arrived.clear();
                 }
             }
             SocketEvent::Read(Err(error)) => self.session.connection_lost(now, error.to_string()),
@@ -298,10 +297,9 @@ impl Socket {
             Self::Connecting(connecting) => SocketEvent::Connected(connecting.await),
             Self::Open { stream, channel, arrived, .. } => {
                 let wants_to_write = wants_to_write || channel.has_output();
-                arrived.reserve(READ_BYTES);
                 let AsyncStream { reader, writer } = stream;
                 ::tokio::select! {
-                    read = reader.read_buf(arrived) => SocketEvent::Read(read),
+                    read = reader.read(arrived) => SocketEvent::Read(read),
                     _ = writer.writable(), if wants_to_write => SocketEvent::Writable,
                 }
             }
@@ -318,7 +316,7 @@ pub async fn connect(address: Address, bootstrap: Bootstrap, within: Duration) -
     let credentials = bootstrap.credentials();
     let address = resolve(&address, within).await?;
     match connect_on_same_host(address, credentials) {
-        Ok((stream, channel)) => Ok((TcpStream::from_std(stream)?.into(), channel)),
+        Ok((stream, channel)) => Ok((AsyncStream::of_unix_socket(stream)?, channel)),
         Err(_) => Ok((connect_by_tcp(address, within).await?.into(), tls_channel(credentials)?)),
     }
 }

@@ -11,6 +11,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::coop;
 
 use super::memory::{MemoryStream, PipeReader, PipeWriter};
+use super::unix_socket::{self, UnixReader, UnixWriter};
 
 /// Both directions of a connection.
 #[derive(Debug)]
@@ -21,10 +22,21 @@ pub struct AsyncStream {
     pub writer: WriteHalf,
 }
 
+impl AsyncStream {
+    /// Takes a Unix socket that does not block, wrapped in a `TcpStream`.
+    ///
+    /// # Errors
+    /// If the runtime can't watch it.
+    pub fn of_unix_socket(socket: std::net::TcpStream) -> io::Result<Self> {
+        let (reader, writer) = unix_socket::split(socket)?;
+        Ok(Self { reader: ReadHalf::Unix(reader), writer: WriteHalf::Unix(writer) })
+    }
+}
+
 impl From<TcpStream> for AsyncStream {
     fn from(socket: TcpStream) -> Self {
         let (reader, writer) = socket.into_split();
-        Self { reader: ReadHalf::Socket(reader), writer: WriteHalf::Socket(writer) }
+        Self { reader: ReadHalf::Tcp(reader), writer: WriteHalf::Tcp(writer) }
     }
 }
 
@@ -37,8 +49,10 @@ impl From<MemoryStream> for AsyncStream {
 /// The reading end of an [`AsyncStream`].
 #[derive(Debug)]
 pub enum ReadHalf {
-    /// Of a socket.
-    Socket(OwnedReadHalf),
+    /// Of a TCP socket.
+    Tcp(OwnedReadHalf),
+    /// Of a Unix socket.
+    Unix(UnixReader),
     /// Of a connection in memory.
     Memory(PipeReader),
 }
@@ -50,7 +64,8 @@ impl AsyncRead for ReadHalf {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Socket(socket) => Pin::new(socket).poll_read(cx, buffer),
+            Self::Tcp(socket) => Pin::new(socket).poll_read(cx, buffer),
+            Self::Unix(socket) => socket.poll_read(cx, buffer),
             Self::Memory(pipe) => {
                 // As with a socket, a task that always finds bytes must let other tasks run.
                 let budget = ready!(coop::poll_proceed(cx));
@@ -65,8 +80,10 @@ impl AsyncRead for ReadHalf {
 /// The writing end of an [`AsyncStream`].
 #[derive(Debug)]
 pub enum WriteHalf {
-    /// Of a socket.
-    Socket(OwnedWriteHalf),
+    /// Of a TCP socket.
+    Tcp(OwnedWriteHalf),
+    /// Of a Unix socket.
+    Unix(UnixWriter),
     /// Of a connection in memory.
     Memory(PipeWriter),
 }
@@ -78,7 +95,8 @@ impl WriteHalf {
     /// [`io::ErrorKind::WouldBlock`] if it takes none, and other errors if it is broken.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Socket(socket) => socket.try_write(bytes),
+            Self::Tcp(socket) => socket.try_write(bytes),
+            Self::Unix(socket) => socket.try_write(bytes),
             Self::Memory(pipe) => pipe.try_write(bytes),
         }
     }
@@ -89,7 +107,8 @@ impl WriteHalf {
     /// If the runtime is shutting down.
     pub async fn writable(&self) -> io::Result<()> {
         match self {
-            Self::Socket(socket) => socket.writable().await?,
+            Self::Tcp(socket) => socket.writable().await?,
+            Self::Unix(socket) => socket.writable().await?,
             Self::Memory(pipe) => pipe.writable().await,
         }
         Ok(())
@@ -99,8 +118,8 @@ impl WriteHalf {
     #[must_use]
     pub fn peer_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Socket(socket) => socket.peer_addr().ok(),
-            Self::Memory(_) => None,
+            Self::Tcp(socket) => socket.peer_addr().ok(),
+            Self::Unix(_) | Self::Memory(_) => None,
         }
     }
 }
