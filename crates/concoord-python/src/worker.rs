@@ -39,7 +39,7 @@ pub(crate) use self::records::Records;
 pub(crate) use self::running::{first_token, running_caller};
 use self::saving::Snapshot;
 use self::socket::{READ_BYTES, is_gone, receive};
-use self::steps::Host;
+use self::steps::{Host, LastNames};
 use crate::interface::{self, InterfaceTuple};
 
 /// Limit for a frame from the replica, in bytes. The frame contains all reads of one of its turns.
@@ -332,10 +332,10 @@ impl<'py> Service<'py> {
     }
 
     fn apply_all(&mut self, calls: &[HostedCall]) -> PyResult<()> {
-        let mut progress = Vec::new();
+        let (mut progress, mut names) = (Vec::new(), LastNames::default());
         for call in calls {
             self.flush_if_due()?;
-            self.host.apply(call, &mut progress)?;
+            self.host.apply(call, &mut names, &mut progress)?;
             progress.drain(..).try_for_each(|done| self.add(done))?;
         }
         // A worker that starts from a checkpoint does not know the last step either.

@@ -25,6 +25,18 @@ use crate::value::{arguments_to_python, encode_raised, encode_result};
 /// A parked call that has ended: a `concoord._host.host.Ended`.
 type Ended<'py> = (u64, u64, Bound<'py, PyAny>, Bound<'py, PyAny>);
 
+/// A `concoord._host.host.Step`: session, sequence number, thread, method, and the key of the object.
+type Step<'py> = (u64, u64, u64, Text<'py>, Option<(Text<'py>, Text<'py>)>);
+type Text<'py> = Bound<'py, PyString>;
+
+/// The names in the last step of an entry. The next step mostly has the same, and Python need not
+/// create, hash and compare them again.
+#[derive(Default)]
+pub(super) struct LastNames<'py> {
+    method: Option<Text<'py>>,
+    class: Option<Text<'py>>,
+}
+
 /// The Python part of a worker: a `concoord._host.host.Host`.
 pub(super) struct Host<'py> {
     pub(super) object: Bound<'py, PyAny>,
@@ -91,7 +103,12 @@ impl<'py> Host<'py> {
     }
 
     /// Runs a step. Appends its progress: the calls that it has woken, and then its own.
-    pub(super) fn apply(&self, call: &HostedCall, to: &mut Vec<StepProgress>) -> PyResult<()> {
+    pub(super) fn apply(
+        &self,
+        call: &HostedCall,
+        names: &mut LastNames<'py>,
+        to: &mut Vec<StepProgress>,
+    ) -> PyResult<()> {
         let HostedCall { number, first_token, ref step, .. } = *call;
         running::set_first_token(first_token);
         for guard in step.parts().iter().filter_map(guard_of) {
@@ -100,7 +117,7 @@ impl<'py> Host<'py> {
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
         let begin_step = intern!(self.object.py(), "begin_step");
-        let method = self.object.call_method1(begin_step, (self.begun(step),))?;
+        let method = self.object.call_method1(begin_step, (self.begun(step, names),))?;
         notes::begin_own(step.call());
         let outcome = if let HostedStep::Call(call) = step
             && !method.is_none()
@@ -119,13 +136,18 @@ impl<'py> Host<'py> {
     }
 
     /// Returns a step as the host knows it. Its random numbers and its `Command` depend on this only.
-    fn begun<'a>(
-        &self,
-        step: &'a HostedStep,
-    ) -> (u64, u64, u64, &'a str, Option<(&'a str, &'a str)>) {
+    fn begun(&self, step: &HostedStep, last: &mut LastNames<'py>) -> Step<'py> {
+        let py = self.object.py();
+        let reuse = |last: &mut Option<Text<'py>>, text: &str| {
+            last.take_if(|last| *last != text);
+            last.get_or_insert_with(|| PyString::new(py, text)).clone()
+        };
         let (CallId { session, sequence }, name) = step.label();
         let thread = step.call().map_or(0, |call| call.thread);
-        (session.0, sequence, thread, name, self.key_of(step))
+        let key = self
+            .key_of(step)
+            .map(|(class, name)| (reuse(&mut last.class, class), PyString::new(py, name)));
+        (session.0, sequence, thread, reuse(&mut last.method, name), key)
     }
 
     /// Runs a step in the name of its caller, unless its guard fails.

@@ -22,7 +22,8 @@ impl Host<'_> {
         host.call_method1(intern!(py, "begin_transaction"), (keys,))?;
         let earlier_notes = Notes::count();
         let outcome = transaction::run(parts, |part| {
-            let is_read = host.call_method1(intern!(py, "begin_part"), (self.begun(part),));
+            let step = self.begun(part, &mut super::LastNames::default());
+            let is_read = host.call_method1(intern!(py, "begin_part"), (step,));
             let is_read = is_read.and_then(|it| it.is_truthy());
             notes::begin_part(
                 part.call().expect("each part is a call"),

@@ -371,14 +371,16 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
 /// The environment variable with settings of the C library's memory allocator.
 const TUNABLES: &str = "GLIBC_TUNABLES";
 
-/// Returns the user's settings and enables huge pages. With them, the fork of a worker with 500 MB
-/// takes 1 ms instead of 30 ms.
+/// Returns our settings, and then the user's, which override them.
 fn tunables() -> OsString {
+    /// With them, the fork of a worker with 500 MB takes 1 ms instead of 30 ms.
     const HUGE_PAGES: &str = "glibc.malloc.hugetlb=1";
-    let mut tunables = env::var_os(TUNABLES).unwrap_or_default();
-    if !tunables.is_empty() {
-        tunables.push(":");
+    /// The steps of an entry free hundreds of small blocks at once. By default, 7 of each size are
+    /// kept for reuse. With this count and this size, they take at most 1.2 MB.
+    const SMALL_BLOCKS: &str = "glibc.malloc.tcache_count=512:glibc.malloc.tcache_max=256";
+    let mut tunables = OsString::from([HUGE_PAGES, SMALL_BLOCKS].join(":"));
+    if let Some(own) = env::var_os(TUNABLES) {
+        tunables.extend([":".into(), own]);
     }
-    tunables.push(HUGE_PAGES);
     tunables
 }
