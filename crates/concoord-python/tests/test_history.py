@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import jsonschema
 import pytest
-from dev import CONCOORD, Api
+from dev import CONCOORD, Api, until
 from needs import require
 from tencounter import TenCounter
 
@@ -91,6 +91,17 @@ def fill(address: str, name: str, keys: range, value: str = "") -> None:
 def metric(address: str, name: str, prefix: str = "concoord_history") -> float:
     with urllib.request.urlopen(f"http://{address}/metrics") as reply:
         return float(re.search(rf"^{prefix}_{name} (\S+)", reply.read().decode(), re.MULTILINE)[1])
+
+
+def test_follower_without_clients_runs_and_times_a_lone_call() -> None:
+    def entries_run(address: str) -> float:
+        return metric(address, "apply_duration_seconds_count", "concoord")
+
+    with Cluster(3, TenCounter) as cluster, Tens(cluster.address) as counter:
+        for _ in range(3):
+            before = {address: entries_run(address) for address in cluster.address.split(",")}
+            counter.increment()
+            until(lambda before=before: all(entries_run(it) > before[it] for it in before))
 
 
 def test_records_have_time_caller_arguments_and_outcome(session) -> None:

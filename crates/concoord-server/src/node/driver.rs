@@ -8,7 +8,7 @@ mod durability;
 mod name_lookup;
 mod performing;
 mod startup;
-mod worker_batches;
+mod worker_batch;
 
 use std::cell::RefCell;
 use std::io;
@@ -26,7 +26,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
 use self::durability::Disk;
-use self::worker_batches::WorkerBatch;
+use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;
@@ -212,7 +212,10 @@ impl Driver {
                 end = self.perform(action, disk, serving).or(end);
             }
             self.clients.flush();
-            self.send_batch_if_awaited();
+            // A client may wait for one of the steps.
+            if !self.clients.is_empty() || self.replica.borrow().leads() {
+                self.send_batch();
+            }
             if let Some(end) = end {
                 return end;
             }
@@ -278,6 +281,15 @@ impl Driver {
             self.crash_record.borrow_mut().record_progress(replica.last_run_step(), now);
         }
         replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
+    }
+
+    fn send_batch(&mut self) {
+        for action in self.worker_batch.take() {
+            let step_of = |number| self.replica.borrow().step_of(number);
+            self.crash_record.borrow_mut().examine(&action, step_of);
+            self.metrics.record_worker_request(&action);
+            self.workers.request(action);
+        }
     }
 
     fn with_history(&self, act: impl FnOnce(&History)) {

@@ -142,15 +142,12 @@ impl Metrics {
         }
     }
 
-    /// Starts a stopwatch for each entry that the worker gets now.
-    pub(crate) fn record_worker_batch(&self, actions: &[WorkerAction]) {
-        let now = Instant::now();
-        for action in actions {
-            if let WorkerAction::Apply { calls, .. } = action
-                && let Some(last) = calls.last()
-            {
-                self.turns.borrow_mut().worker.start(last.number, now);
-            }
+    /// Starts a stopwatch if the worker gets the steps of an entry now.
+    pub(crate) fn record_worker_request(&self, action: &WorkerAction) {
+        if let WorkerAction::Apply { calls, .. } = action
+            && let Some(last) = calls.last()
+        {
+            self.turns.borrow_mut().worker.start(last.number, Instant::now());
         }
     }
 

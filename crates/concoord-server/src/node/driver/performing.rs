@@ -25,7 +25,11 @@ impl Driver {
             Action::Answer(connection, answer) => self.clients.answer(connection, answer),
             Action::Send(to, message) => self.peers.send(to, message),
             Action::HangUp(peer) => self.peers.hang_up(peer),
-            Action::Worker(action) => self.add_to_batch(action),
+            Action::Worker(action) => {
+                if self.worker_batch.add(action) {
+                    self.send_batch();
+                }
+            }
             Action::Contacts(contacts) => self.peers.follow(&contacts),
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot, self.store.shared.clone());

@@ -16,7 +16,7 @@ use concoord_protocol::view::Member;
 use super::Driver;
 use super::durability::{Disk, random};
 use super::name_lookup::look_up;
-use super::worker_batches::WorkerBatch;
+use super::worker_batch::WorkerBatch;
 use crate::fail_point::maybe_abort;
 use crate::history::HistoryReaders;
 use crate::hosting::local_code;
