@@ -68,10 +68,10 @@ pub(crate) fn run(Command::Import(options): &Command) -> Result<(), Failure> {
     let Imported { keys, expired_keys, leases, copied_revision, source_revision, revision } =
         imported;
     say(format!(
-        "copied {} keys and {} leases of revision {copied_revision}; the cluster continues at \
+        "copied {} and {} of revision {copied_revision}; the cluster continues at \
          revision {revision}",
-        grouped(keys),
-        grouped(leases)
+        counted(keys, "key"),
+        counted(leases, "lease")
     ));
     if expired_keys > 0 {
         note(format!(
@@ -88,6 +88,10 @@ pub(crate) fn run(Command::Import(options): &Command) -> Result<(), Failure> {
     Ok(())
 }
 
+fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
 async fn connect(options: &Import) -> Result<Connection, Failure> {
     let own = options.cert.as_deref().zip(options.key_file.as_deref());
     let tls = options.cacert.as_deref().map(|authorities| client_tls(authorities, own));
@@ -97,7 +101,7 @@ async fn connect(options: &Import) -> Result<Connection, Failure> {
         let advice = format!("--user takes only the name: set {PASSWORD_VARIABLE} to the password");
         password.map(|password| (name, password)).ok_or_else(|| Failure::usage(advice))
     });
-    let (user, url) = (user.transpose()?, concoord_os::unpadded(&options.url));
+    let (user, url) = (user.transpose()?, concoord_os::unquoted(&options.url));
     let connecting = async {
         let mut connection = Connection::open(url, tls).await?;
         if let Some((name, password)) = user {

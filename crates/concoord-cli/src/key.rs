@@ -86,10 +86,10 @@ pub(crate) struct NewToken {
     #[arg(long, value_name = "PATTERN")]
     admin: Vec<Pattern>,
     /// Allow reading the keys of etcd's API that start with this; may be repeated
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     read_keys: Vec<String>,
     /// Allow reading and writing them; '' means all keys
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     write_keys: Vec<String>,
     /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
     #[arg(long, value_name = "WHEN", value_parser = last_day)]
@@ -149,6 +149,14 @@ fn list(path: &Path, as_json: bool) -> Result<(), Failure> {
     let file = path.to_string_lossy();
     say_result(as_json, &json!({ "file": file, "primary": primary, "others": others }), &text);
     Ok(())
+}
+
+/// Nothing is trimmed, since a shorter prefix would give more rights.
+fn key_prefix(text: &str) -> Result<String, &'static str> {
+    if text.ends_with(['\r', '\n']) {
+        return Err("it has a line end. If it is from a script, save that with LF, not CRLF");
+    }
+    Ok(text.into())
 }
 
 fn create_token(options: &NewToken) -> Result<(), Failure> {
@@ -365,6 +373,11 @@ mod tests {
         for text in ["90", "2001-01-01", "01/06/2099", "9999999d"] {
             assert!(last_day(text).unwrap_err().contains("future date"), "{text}");
         }
+    }
+
+    #[test]
+    fn prefix_with_a_line_end_is_refused() {
+        assert_eq!(["/app/\r", "/a b/ ", ""].map(|it| key_prefix(it).is_ok()), [false, true, true]);
     }
 
     #[test]

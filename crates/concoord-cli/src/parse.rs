@@ -48,14 +48,15 @@ pub(crate) fn port_or_any(text: &str) -> Result<u16, &'static str> {
 
 /// Parses how long to wait for others. With 0, a command tries once.
 pub(crate) fn wait(text: &str) -> Result<Duration, &'static str> {
-    parse_seconds(text)
-        .ok_or("write a duration such as 500ms, 10s or 1h30m, or a number of seconds")
+    parse_seconds(text).ok_or(
+        "write a duration such as 500ms, 10s or 1h30m (in lower case), or a number of seconds",
+    )
 }
 
 /// Parses a duration above 0. A number without a unit is seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     parse_seconds(text).filter(|duration| !duration.is_zero()).ok_or_else(|| {
-        "write a duration above 0, such as 500ms, 10s or 1h30m, or a number of seconds".into()
+        "write a duration above 0, such as 500ms, 10s or 1h30m (in lower case), or a number of seconds".into()
     })
 }
 

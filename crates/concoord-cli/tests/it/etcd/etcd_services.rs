@@ -93,7 +93,7 @@ async fn import_keeps_the_numbers_of_keys_and_never_lowers_the_revision() {
         from.try_put(&(key % 30).to_string(), &"x".repeat(key * 5000), lease).await.unwrap();
     }
     let import = |options: &[&str]| {
-        let (url, boot) = (format!("http://{}", from.address), target.address.to_string());
+        let (url, boot) = (format!("'http://{}'", from.address), target.address.to_string());
         concoord(&[&["etcd", "import", &url, "-b", &boot], options].concat()).output().unwrap()
     };
     let source = from.range("\0", "\0").await.unwrap();
@@ -101,7 +101,7 @@ async fn import_keeps_the_numbers_of_keys_and_never_lowers_the_revision() {
     for options in [&[][..], &["--replace"]] {
         let mut early = to.watch(0).await;
         let output = import(options);
-        assert!(output.stdout.starts_with(b"copied 30 keys and 1 leases"), "{output:?}");
+        assert!(output.stdout.starts_with(b"copied 30 keys and 1 lease "), "{output:?}");
         let copy = to.range("\0", "\0").await.unwrap();
         assert!(copy.kvs == source.kvs && copy.header.unwrap().revision > seen);
         while early.next().await.compact_revision == 0 {}
