@@ -25,7 +25,7 @@ help:
 	@echo 'make bench-export               memory of an export of 100,000 and 1,000,000 objects under load'
 	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
 	@echo 'make bench-sleeping-jobs        memory and speed with 100,000 and 1,000,000 sleeping jobs'
-	@echo 'make compare [BASE=REV]         tables and plots beside etcd, Valkey and another revision; as root, 12 minutes'
+	@echo 'make compare [BASE=REV]         tables and plots beside etcd, Valkey and another revision; as root, 15 minutes'
 	@echo 'make compare-etcd               one client of etcd on ConCoord and on etcd 3.5, on disk; 3 minutes'
 	@echo 'make compare-locks              many clients of one lock, on ConCoord, etcd and ZooKeeper'
 	@echo 'make compare-revisions BASE=REV fail if any of ten loads is slower than on another revision'
