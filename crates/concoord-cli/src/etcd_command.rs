@@ -74,10 +74,7 @@ pub(crate) fn run(Command::Import(options): &Command) -> Result<(), Failure> {
         counted(leases, "lease")
     ));
     if expired_keys > 0 {
-        note(format!(
-            "{} keys were left out, since their leases had ended.",
-            grouped(expired_keys)
-        ));
+        note(format!("Left out {} whose lease had ended.", counted(expired_keys, "key")));
     }
     if source_revision > copied_revision {
         note(format!(

@@ -6,6 +6,7 @@
 //! 3. It advances again, beyond what the source has reached meanwhile. That also ends the watchers
 //!    that have connected too early and missed the keys.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use concoord::Value;
@@ -113,13 +114,15 @@ pub async fn import(
         call("advance", Keywords::default().with("revision", past.saturating_add(1))).await
     };
     advance(copied_revision).await?;
-    let mut renewals = copy_leases(source, target).await?;
+    let (leases, mut renewals) = copy_leases(source, target).await?;
     let mut imported =
-        Imported { copied_revision, leases: renewals.len() as u64, ..Imported::default() };
+        Imported { copied_revision, leases: leases.len() as u64, ..Imported::default() };
     let rest = async {
         copy_keys(source, target, &mut imported).await?;
         imported.source_revision = header_of(source).await?.revision;
         imported.revision = advance(imported.source_revision).await?.to().unwrap_or(0);
+        // After a stall, the renewal that would fail may not have run yet.
+        check_leases(target, leases).await?;
         Ok(imported)
     };
     tokio::select! {
@@ -146,23 +149,39 @@ async fn header_of(source: &Connection) -> Result<ResponseHeader, ImportError> {
     Ok(response.header.unwrap_or_default())
 }
 
-/// Returns a task for each copied lease, which renews it.
+/// Returns the ids of the copied leases, and the tasks that renew them.
 async fn copy_leases(
     source: &Connection,
     target: &Client,
-) -> Result<JoinSet<ImportError>, ImportError> {
+) -> Result<(BTreeSet<i64>, JoinSet<ImportError>), ImportError> {
     let listed: LeaseLeasesResponse = ask(source, "Lease/LeaseLeases", Empty {}).await?;
-    let mut renewals = JoinSet::new();
+    let (mut ids, mut renewals) = (BTreeSet::new(), JoinSet::new());
     for group in listed.leases.chunks(LEASES_AT_ONCE) {
         let mut copies: JoinSet<_> =
             group.iter().map(|it| copy_lease(source.clone(), target.clone(), it.id)).collect();
         while let Some(copied) = copies.join_next().await {
             if let Some((id, ttl)) = copied.expect("a copy does not panic")? {
+                ids.insert(id);
                 renewals.spawn(renew(target.clone(), id, ttl));
             }
         }
     }
-    Ok(renewals)
+    Ok((ids, renewals))
+}
+
+/// Fails unless the target has all of these leases.
+async fn check_leases(target: &Client, mut unseen: BTreeSet<i64>) -> Result<(), ImportError> {
+    while let Some(&first) = unseen.first() {
+        let after = Keywords::default().with("after", first.checked_sub(1));
+        let Fields(page) = target.call("leases", &after.into()).await?.into();
+        for id in page.iter().filter_map(|(id, _)| id.to::<i64>()) {
+            unseen.remove(&id);
+        }
+        if unseen.contains(&first) {
+            return Err(ImportError::LeaseExpired(first));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the id and the time of the lease, unless it has ended.
@@ -181,7 +200,7 @@ async fn copy_lease(
     Ok(Some((id, Duration::from_secs(lease.granted_ttl.unsigned_abs()))))
 }
 
-/// Renews a lease until that fails. It keeps two thirds of its time, so that its holder can move.
+/// Renews a lease until that fails. Its holder always has about two thirds of its time to move.
 async fn renew(target: Client, id: i64, ttl: Duration) -> ImportError {
     loop {
         sleep(ttl / 3).await;

@@ -47,16 +47,30 @@ def test_import_replaces_keys_only_on_request(etcd, cluster, connect):
     assert revision(target) > 11
 
 
-def test_leases_outlast_a_slow_import(processes, etcd, cluster, connect):
+def start_stalled_import(processes, etcd, cluster, connect, ttl):
+    """Pause etcd once the import has copied the lease 1, which has the first and the last key."""
     source, target = connect(etcd.address), connect(cluster.addresses[0])
     for i in range(100):
         source.ok("Put", key=b"large/%d" % i, value=bytes(10**6))
-    source.ok("LeaseGrant", ID=1, TTL=6)
+    source.ok("LeaseGrant", ID=1, TTL=ttl)
     for key in b"a", b"z":
         source.ok("Put", key=key, lease=1)
     command = processes.start("import", *cluster.command("etcd", "import", etcd.url))
     wait_for("the lease", lambda: "leases" in target.ok("LeaseLeases"), interval_s=0.001)
     etcd.process.send_signal(signal.SIGSTOP)
+    return command, target
+
+
+def test_import_fails_if_a_lease_has_ended_since_its_renewal(processes, etcd, cluster, connect):
+    command, target = start_stalled_import(processes, etcd, cluster, connect, ttl=1000)
+    target.ok("LeaseRevoke", ID=1)
+    etcd.process.send_signal(signal.SIGCONT)
+    assert command.wait() != 0
+    assert "the lease 1 has expired" in processes.log("import")
+
+
+def test_leases_outlast_a_slow_import(processes, etcd, cluster, connect):
+    command, target = start_stalled_import(processes, etcd, cluster, connect, ttl=6)
     target.ok("LeaseGrant", ID=2, TTL=7)
     wait_for("a longer lease to end", lambda: target.ok("LeaseTimeToLive", ID=2).get("TTL") == "-1")
     assert command.poll() is None, "the import has ended before etcd was paused"
