@@ -286,7 +286,12 @@ fn change_members(cluster: &mut Cluster, random: &mut Random) {
     replica.restart();
     replica.wait_until_serving();
     let mut newest = cluster.replicas.pop().expect("it joined");
-    let member = newest.status().expect("it serves").replica;
+    let mut status = None;
+    until("the new replica tells its status", || {
+        status = newest.status().ok();
+        status.is_some()
+    });
+    let member = status.expect("it has answered").replica;
     // A durable replica would stay a member if it only stopped.
     if member.durable {
         run_command(cluster, &["members", "remove", &member.address.to_string()]);
