@@ -12,7 +12,7 @@
 //! - A replica that does not support the cluster version can't join. If it is a member, it stops
 //!   before it applies an entry or a snapshot of that version.
 //!
-//! `docs/compatibility.md` has the rules for adding a version.
+//! `docs/internals/formats.md` has the rules for adding a version.
 
 use std::fmt;
 
