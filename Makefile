@@ -82,7 +82,7 @@ site:
 	@scripts/site
 
 sim:
-	@SIM_SEEDS=$${SIM_SEEDS:-10000} cargo test -p concoord-core --test it -- --nocapture sim beside_a_witness under_faults
+	@SIM_SEEDS=$${SIM_SEEDS:-10000} cargo test --profile sim -p concoord-core --test it -- --nocapture
 
 torture:
 	@scripts/packages

@@ -25,7 +25,7 @@ jobs:
   test:
     name: make test
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     permissions:
       contents: read
     # `make test` installs Debian packages. The tests create network namespaces and mount file systems.

@@ -13,7 +13,7 @@ use crate::world::{OLD, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
-/// The default number of runs. All simulations together take half a minute with it.
+/// The default number of runs.
 const SEEDS: u64 = 250;
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one
