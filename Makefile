@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture soak bench bench-state bench-transfers bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-etcd compare-locks compare-revisions compare-history clean
+.PHONY: help demo check advisories test test-upgrade test-from-2.0 test-from-b9b70ff test-etcd test-portable test-long test-slow site sim torture soak bench bench-state bench-transfers bench-gateway bench-events bench-export bench-jobs bench-sleeping-jobs test-jobs compare compare-etcd compare-locks compare-revisions compare-history clean
 
 help:
 	@echo 'make demo                       start three replicas, kill one, show that the counter continues'
@@ -21,6 +21,7 @@ help:
 	@echo 'make bench                      calls per second and latency of three replicas, and the disk'
 	@echo 'make bench-state                memory, pauses and restarts with up to a million objects'
 	@echo 'make bench-transfers            transfers per second, beside PostgreSQL; 5 minutes'
+	@echo 'make bench-gateway              requests per second over HTTP, beside etcd 3.5; needs wrk'
 	@echo 'make bench-events               events per second for 1,000 readers, beside watches'
 	@echo 'make bench-export               memory of an export of 100,000 and 1,000,000 objects under load'
 	@echo 'make bench-jobs                 jobs per second, processor time and takeover, beside DBOS'
@@ -104,6 +105,12 @@ bench-transfers:
 	@scripts/venv build.txt
 	@.venv/bin/maturin develop --release
 	@.venv/bin/python scripts/bench_transfers.py $(OPTIONS)
+
+bench-gateway:
+	@scripts/etcd-programs
+	@scripts/venv build.txt
+	@.venv/bin/maturin develop --release
+	@.venv/bin/python scripts/bench_gateway.py $(OPTIONS)
 
 bench-events:
 	@scripts/venv build.txt

@@ -1,12 +1,13 @@
 """Compare `concoord gateway` with the JSON gateway of etcd, in alternating rounds.
 
-    cargo build --release -p concoord-cli && python scripts/bench_gateway.py
+    python scripts/bench_gateway.py --program target/release/concoord
 
-Both have three members in memory. Needs Debian's `etcd-server` and `wrk`.
+Both have three members in memory. It needs `wrk`.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import subprocess
@@ -19,7 +20,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-PROGRAM = Path(__file__).resolve().parent.parent / "target/release/concoord"
+from processes import ROOT
+
 HOSTS = [f"127.78.0.{n}" for n in (1, 2, 3)]
 BOOT = ("-b", ",".join(HOSTS))
 GATEWAY = f"{HOSTS[0]}:8140"
@@ -44,16 +46,16 @@ def start(stack: ExitStack, *command: str | Path) -> subprocess.Popen[bytes]:
     return process
 
 
-def start_concoord(stack: ExitStack) -> None:
+def start_concoord(stack: ExitStack, program: Path) -> None:
     """Start the replicas and the gateway."""
-    subprocess.run([PROGRAM, "key", "show"], check=True, capture_output=True)
+    subprocess.run([program, "key", "show"], check=True, capture_output=True)
     replica = ("replica", "-o", "concoord.object.map.Map", *BOOT)
-    processes = [start(stack, PROGRAM, *replica, "-a", host) for host in HOSTS]
-    for process in [*processes, start(stack, PROGRAM, "gateway", *BOOT, "--listen", GATEWAY)]:
+    processes = [start(stack, program, *replica, "-a", host) for host in HOSTS]
+    for process in [*processes, start(stack, program, "gateway", *BOOT, "--listen", GATEWAY)]:
         assert process.stdout.readline()
 
 
-def start_etcd(stack: ExitStack, folder: Path) -> str:
+def start_etcd(stack: ExitStack, program: Path, folder: Path) -> str:
     """Start the members, and return the URL of the leader."""
     peers = ",".join(f"{host}=http://{host}:2380" for host in HOSTS)
     for host in HOSTS:
@@ -62,7 +64,7 @@ def start_etcd(stack: ExitStack, folder: Path) -> str:
             f"--{it}-peer-urls=http://{host}:2380" for it in ("listen", "initial-advertise")
         ]
         options += [f"--{it}-client-urls=http://{host}:2379" for it in ("listen", "advertise")]
-        start(stack, "etcd", *options)
+        start(stack, program, *options)
     for url in [f"http://{host}:2379" for host in HOSTS] * 100:
         time.sleep(0.1)
         try:
@@ -86,15 +88,19 @@ def measure(folder: Path, url: str, request: str, lua: str, connections: int) ->
 
 def main(stack: ExitStack, folder: Path) -> None:
     """Print the medians."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--program", type=Path, default=ROOT / ".venv/bin/concoord")
+    parser.add_argument("--etcd", type=Path, default=ROOT / "target/etcd/bin/etcd")
+    options = parser.parse_args()
     os.environ["CONCOORD_KEY_FILE"] = str(folder / "keys")
-    start_concoord(stack)
-    etcd = f"{start_etcd(stack, folder)}/v3/kv"
+    start_concoord(stack, options.program)
+    etcd = f"{start_etcd(stack, options.etcd, folder)}/v3/kv"
     print("| load | connections | ConCoord | etcd | ratio |\n| --- | --- | --- | --- | --- |")
     for name, connections, ours, lua, theirs in LOADS:
         rates = []
         for number in range(ROUNDS):
             # Each client name has its own idempotency keys.
-            command = [PROGRAM, "key", "client", f"round{number}", "--call", "*"]
+            command = [options.program, "key", "client", f"round{number}", "--call", "*"]
             token = subprocess.check_output(command, text=True).strip()
             header = f"wrk.headers.Authorization = 'Bearer {token}'"
             url = f"http://{GATEWAY}/v1/call/Map"
