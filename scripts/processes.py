@@ -23,6 +23,7 @@ JOB_PROGRAMS = ROOT / "scripts/job_programs"
 REPLICAS = 3
 PORTS = range(14000, 14000 + REPLICAS)
 ADDRESS = ",".join(f"127.0.0.1:{port}" for port in PORTS)
+START_SECONDS_MAX = 300
 TICKS = os.sysconf("SC_CLK_TCK")
 CLONE_NEWNET = 0x4000_0000  # <sched.h>
 
@@ -119,11 +120,11 @@ class DurableReplicas(contextlib.ExitStack):
         self.replicas[port] = self._launch(
             "replica", *words, *(["-b", ADDRESS] * bool(self.replicas))
         )
+        deadline = time.monotonic() + START_SECONDS_MAX
         while not metrics(port).get("concoord_ready"):
-            if self.replicas[port].poll() is not None:
-                sys.exit(
-                    f"a replica has ended:\n{(self._folder / 'replica.log').read_text()[-4000:]}"
-                )
+            if self.replicas[port].poll() is not None or time.monotonic() > deadline:
+                log = (self._folder / "replica.log").read_text()
+                sys.exit(f"the replica on port {port} does not serve:\n{log[-4000:]}")
             time.sleep(0.1)
 
 

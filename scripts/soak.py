@@ -33,7 +33,7 @@ from processes import (
     run,
 )
 from soak_parts.clients import Holders, JobRuns, Transfers, repeated
-from soak_parts.etcd import PORT_OFFSET, Leases, Swaps
+from soak_parts.etcd import PORT_OFFSET, Leases, Swaps, serves_etcd
 from soak_parts.outages import outages
 from soak_parts.threads import CheckError, Threads, require, wait_until
 from soak_parts.usage import MIB, Usage, measure
@@ -48,6 +48,7 @@ SURVIVOR, *MORTALS = PORTS
 
 JOB_WORKERS = 2
 SAMPLE_SECONDS = 2
+ALARMS = "concoord_diverged", "concoord_diverged_removals", "concoord_snapshot_failing"
 
 JUDGED_MINUTES = 30
 """In a shorter run, the bounded stores and the caches still fill during the second half."""
@@ -98,6 +99,7 @@ class Cluster(DurableReplicas):
             return bool(is_whole) and found["concoord_applied_index"] >= index
 
         wait_until(lambda: all(map(has_caught_up, map(metrics, PORTS))), "all replicas serve")
+        wait_until(lambda: all(map(serves_etcd, PORTS)), "all replicas serve etcd's API")
 
     def kill_in_turn(self, threads: Threads) -> None:
         """Kill one process after the other."""
@@ -159,7 +161,7 @@ def observe(cluster: Cluster, threads: Threads, folder: Path, minutes: float) ->
     while (elapsed := (time.monotonic() - start) / 60) < minutes:
         for port in PORTS:
             found = metrics(port)
-            for alarm in "concoord_diverged", "concoord_snapshot_failing":
+            for alarm in ALARMS:
                 require(not found.get(alarm), f"{port} reports {alarm}")
             # A process or a file may go meanwhile.
             with contextlib.suppress(OSError):
@@ -206,6 +208,9 @@ def soak(cluster: Cluster, folder: Path, options: argparse.Namespace) -> None:
         threads.start(load.finish)
     wait_until(threads.check, "the last checks end")
     require(threads.counts["killed leaders"], "the run was too short for a kill")
+    # Clients don't notice if a replica repairs itself with the state of another.
+    log = (folder / "replica.log").read_text()
+    require("restarts as a new member" not in log, "a replica has discarded its data")
     print("Nothing was lost.")
     python = children_of(cluster.replicas[SURVIVOR].pid)
     require(python == lasting, f"the Python process of {SURVIVOR} has ended by itself")

@@ -23,6 +23,9 @@ PORT_OFFSET = 100
 
 VALUE_BYTES = 1000
 
+REQUESTS_PER_MOVE = 100
+"""A client that moved only after an outage would end up at the replica that is never killed."""
+
 DEADLINE_EXCEEDED, NOT_FOUND, FAILED_PRECONDITION, UNAVAILABLE = 4, 5, 9, 14
 """Codes of gRPC."""
 
@@ -45,15 +48,18 @@ def number_of(entry: dict[str, str]) -> int:
 
 
 class Client:
-    """A connection that moves to the next replica after an outage."""
+    """A connection that moves to the next replica now and then, and after an outage."""
 
     def __init__(self, first: int) -> None:
         """Begin with this replica."""
         self._ports = itertools.islice(itertools.cycle(PORTS), first, None)
+        self._requests = itertools.count(1)
         self._connect()
 
     def send(self, path: str, *, allowed: int = 0, **fields: Any) -> Any:
         """Return the answer, which may be the error `allowed`; None if the outcome is unknown."""
+        if next(self._requests) % REQUESTS_PER_MOVE == 0:
+            self._move()
         with outages.timed(path), outages.tolerated(*OUTAGES, etcd=True):
             self._connection.request("POST", f"/v3/{path}", json.dumps(fields).encode())
             answer = json.load(self._connection.getresponse())
@@ -102,6 +108,11 @@ class Client:
         self._connection.close()
         time.sleep(0.1)
         self._connect()
+
+
+def serves_etcd(port: int) -> bool:
+    """Return whether a replica answers a read."""
+    return Client(PORTS.index(port)).send("kv/range", key=COUNTER) is not None
 
 
 class Swaps:
@@ -224,6 +235,9 @@ class Leases:
 
     def _check(self) -> None:
         leased, now = self._leased(), time.monotonic()
-        self._deadlines = {lease: end for lease, end in self._deadlines.items() if end > now}
-        early = {lease: end - now for lease, end in self._deadlines.items() if lease not in leased}
+        left = {lease: end - now for lease, end in self._deadlines.items()}
+        early = {lease: left[lease] for lease in left.keys() - leased if left[lease] > 0}
         require(not early, f"the keys of these leases went so many seconds too early: {early}")
+        late = [lease for lease in leased & left.keys() if left[lease] < -CALL_SECONDS_MAX]
+        require(not late, f"the keys of these leases have outlived them: {late}")
+        self._deadlines = {lease: end for lease, end in self._deadlines.items() if lease in leased}

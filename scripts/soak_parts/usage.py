@@ -28,8 +28,12 @@ NOISE = {
     "open files": 20,  # clients move between replicas
 }
 
-LOG_MIB_MAX = 64 + 3 * 16
-"""The log between two checkpoints, a partly used segment at each end, and the prepared one."""
+CEILINGS = {
+    # The log between two checkpoints, a partly used segment at each end, and the prepared one.
+    "log MiB": 64 + 3 * 16,
+    "WAL MiB": 16,
+}
+"""For the files whose noise is so large that it could hide their growth."""
 
 RESTARTED_NOISE = {**NOISE, "replica MiB": 8, "Python MiB": 2}
 """The memory of a process that gets killed depends on its age, and on the log that it has read."""
@@ -89,8 +93,7 @@ class Usage:
                     median(self._samples[port, name, it] or [float("nan")]) for it in range(4)
                 ]
                 limit = medians[2] * (1 + GROWTH_MAX) + noise
-                if name == "log MiB":
-                    limit = min(limit, LOG_MIB_MAX)
+                limit = min(limit, CEILINGS.get(name, limit))
                 print(f"{port} {name:14}", *(f"{it:10,.1f}" for it in (*medians, limit)), sep="")
                 # A quarter without samples fails, too.
                 if not medians[3] <= limit:
