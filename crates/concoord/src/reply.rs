@@ -107,6 +107,7 @@ pub(crate) fn status(reply: Reply) -> Result<Status, Error> {
     if let Reply::Status(status) = reply { Ok(*status) } else { Err(mixed_up()) }
 }
 
+#[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only that client asks for it"))]
 pub(crate) fn quotas(reply: Reply) -> Result<Option<QuotaStatus>, Error> {
     if let Reply::Quotas(status) = reply { Ok(status.map(|it| *it)) } else { Err(mixed_up()) }
 }
