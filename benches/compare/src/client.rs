@@ -49,14 +49,14 @@ impl Client {
         match self {
             Self::ConCoord(client) => drop(client.call("increment", &Arguments::default()).await?),
             Self::Etcd(client) => drop(client.put("put", "0123456789abcdef", None).await?),
-            Self::ZooKeeper(client) => put(client).await?,
+            Self::ZooKeeper(client) => create_parent(client).await?,
         }
         Ok(())
     }
 }
 
 /// Creates the parent node of the lock, if it does not exist.
-async fn put(client: &zookeeper_client::Client) -> Result<()> {
+async fn create_parent(client: &zookeeper_client::Client) -> Result<()> {
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
     match client.create("/compared", b"", &mode).await {
         Ok(_) | Err(zookeeper_client::Error::NodeExists) => Ok(()),

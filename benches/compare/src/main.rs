@@ -72,7 +72,8 @@ fn save(Options { mode, file, .. }: &Options, figures: &Value) -> Result<()> {
     if *mode == Mode::EtcdApi {
         println!("\nAll clients use gRPC over TCP without TLS.");
     } else {
-        println!("\nConCoord uses Unix sockets. Other systems use TCP without TLS.");
+        println!("\nConCoord uses Unix sockets, or TLS if CONCOORD_FORCE_TLS=1 is set.");
+        println!("Other systems use TCP without TLS.");
     }
     println!("All figures: {}", file.display());
     Ok(())
