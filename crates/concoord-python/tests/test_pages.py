@@ -128,7 +128,9 @@ def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
 def test_recipe_for_several_clusters_keeps_each_customer_in_one(folder: Path) -> None:
     (example,) = blocks("docs/limits.md", "python")
     with Cluster(1, "bank.Account") as a, Cluster(1, "bank.Account") as b:
-        example = example.replace("10.0.1.1:14000", a.address).replace("10.0.2.1:14000", b.address)
+        example = example.replace("10.0.1.1,10.0.1.2,10.0.1.3", a.address)
+        example = example.replace("10.0.2.1,10.0.2.2,10.0.2.3", b.address)
+        assert "10.0." not in example
         assert subprocess.check_output([sys.executable, "-c", example], text=True) == "[30]\n"
         for cluster, customers in (a, ["carol"]), (b, ["alice", "bob", "dave"]):
             with contextlib.closing(Session(cluster.address)) as session:

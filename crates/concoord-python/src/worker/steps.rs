@@ -29,7 +29,7 @@ type Ended<'py> = (u64, u64, Bound<'py, PyAny>, Bound<'py, PyAny>);
 type Step<'py> = (u64, u64, u64, Text<'py>, Option<(Text<'py>, Text<'py>)>);
 type Text<'py> = Bound<'py, PyString>;
 
-/// The names in the last step of an entry. The next step mostly has the same, and Python need not
+/// The names in the previous step of an entry. The next one mostly has the same, and Python need not
 /// create, hash and compare them again.
 #[derive(Default)]
 pub(super) struct LastNames<'py> {
