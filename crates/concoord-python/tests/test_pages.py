@@ -11,9 +11,10 @@ import textwrap
 from typing import TYPE_CHECKING
 
 import pytest
-from dev import CONCOORD, ROOT, blocks
+from dev import CONCOORD, ROOT, blocks, until
 
 from concoord import Session
+from concoord.proxy.jobs import Jobs
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
 from concoord.testing import COUNTER, Cluster
@@ -125,17 +126,36 @@ def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
             assert concoord("call", "add", '["home"]') == f"{total}\n"
 
 
-def test_recipe_for_several_clusters_keeps_each_customer_in_one(folder: Path) -> None:
-    (example,) = blocks("docs/limits.md", "python")
-    with Cluster(1, "bank.Account") as a, Cluster(1, "bank.Account") as b:
-        example = example.replace("10.0.1.1,10.0.1.2,10.0.1.3", a.address)
-        example = example.replace("10.0.2.1,10.0.2.2,10.0.2.3", b.address)
-        assert "10.0." not in example
-        assert subprocess.check_output([sys.executable, "-c", example], text=True) == "[30]\n"
-        for cluster, customers in (a, ["carol"]), (b, ["alice", "bob", "dave"]):
+def test_transfer_between_clusters_arrives_once_after_an_outage(folder: Path) -> None:
+    clusters, accounts, credit = blocks("docs/limits.md", "python")
+    (folder / "accounts.py").write_text(accounts)
+    (folder / "credit.py").write_text(credit)
+    classes = ["accounts.Account", "concoord.object.jobs.Jobs"]
+
+    def client(code: str) -> str:
+        command = [sys.executable, "-c", f"from clusters import account; print({code})"]
+        return subprocess.check_output(command, text=True).strip()
+
+    with contextlib.ExitStack() as stack:
+        a, b = (stack.enter_context(Cluster(1, classes, durable=True)) for _ in "ab")
+        clusters = clusters.replace("10.0.1.1,10.0.1.2,10.0.1.3", a.address)
+        clusters = clusters.replace("10.0.2.1,10.0.2.2,10.0.2.3", b.address)
+        assert "10.0." not in clusters
+        (folder / "clusters.py").write_text(clusters)
+        b.replicas[0].kill()
+        worker = stack.enter_context(subprocess.Popen([sys.executable, "credit.py", "a"]))
+        stack.callback(worker.kill)
+        client("[account('carol').deposit(100, 'same key') for _ in range(2)]")
+        ids = [client(f"account('carol').transfer('bob', {amount})") for amount in (10, 20)]
+        jobs = stack.enter_context(Jobs(a.address, name="transfers"))
+        until(lambda: "UnreachableError" in str(jobs.show(ids[0])["attempts"]))
+        b.replicas[0].restart()
+        for job in ids:
+            jobs.handle(job).result(60)
+        assert client("account('carol').read(), account('bob').read()") == "70 30"
+        for cluster, customer in (a, "carol"), (b, "bob"):
             with contextlib.closing(Session(cluster.address)) as session:
-                names = [name for name in session.objects("bank.Account") if name]
-            assert names == [f"{it}/{kind}" for it in customers for kind in ("current", "savings")]
+                assert [name for name in session.objects("accounts.Account") if name] == [customer]
 
 
 def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
