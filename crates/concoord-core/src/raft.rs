@@ -31,6 +31,8 @@
 //! - Its protobuf parser has a vulnerability (RUSTSEC-2024-0437). It never parses data from the
 //!   network: messages travel as [`Envelope`]s.
 //! - It panics on messages that no correct replica sends. `is_plausible` drops them.
+//! - A leader stays one after it has applied its own removal. It then panics at the next commit, and
+//!   confirms reads alone if one voter is left. `step_down_if_removed` prevents both.
 //!
 //! # Examples
 //!

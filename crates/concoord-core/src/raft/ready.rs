@@ -129,8 +129,18 @@ impl Consensus {
         self.applied_index = committed.last().map_or(self.applied_index, |entry| entry.index);
         assert!(self.applied_index <= self.commit_index(), "only committed entries are applied");
         output.committed.extend(committed.into_iter().map(|entry| self.take_committed(entry)));
+        self.step_down_if_removed();
         self.advance_apply();
         self.reset_election_timeout();
+    }
+
+    /// A new leader may find its own removal in its log, and commit it.
+    fn step_down_if_removed(&mut self) {
+        if self.is_leader() && !self.node.raft.promotable() {
+            // Until the others know of the commit, they may need the vote of this replica.
+            self.broadcast_commit_index();
+            self.node.raft.become_follower(self.term(), raft_rs::INVALID_ID);
+        }
     }
 
     /// Reports applied entries to the library. It accepts only entries that are persisted.

@@ -105,6 +105,40 @@ fn request_from_before_a_restart_confirms_no_read() {
     }
 }
 
+/// The last voter may have elected itself, and committed more.
+#[test]
+fn removed_leader_confirms_no_read() {
+    let mut trio = Trio::new();
+    for id in [3, 1].map(ReplicaId) {
+        trio.0[0].propose_change(&Change::Remove { id, at_ms: 0, reason: RemovalReason::Died });
+        trio.deliver_all();
+    }
+    assert_eq!(trio.0[1].commit_index(), trio.0[0].commit_index());
+    for reader in [0, 2] {
+        trio.0[reader].read();
+        for at in [reader, 0, reader] {
+            let (messages, reads) = trio.output(at);
+            assert_eq!(reads, [], "at {at}");
+            trio.deliver(messages);
+        }
+    }
+}
+
+#[test]
+fn removed_leader_commits_no_later_entry() {
+    let mut trio = Trio::new();
+    let (id, reason) = (ReplicaId(1), RemovalReason::Died);
+    trio.0[0].propose_change(&Change::Remove { id, at_ms: 0, reason });
+    let removal = trio.0[0].last_index();
+    for at in 0..3 {
+        let (messages, _) = trio.output(at);
+        trio.deliver(messages);
+    }
+    assert!(trio.0[0].propose(vec![1]));
+    trio.deliver_all();
+    assert_eq!(trio.0[0].commit_index(), removal);
+}
+
 /// Neither the request nor the answer adds to the log, although both contain an entry.
 #[test]
 fn read_index_works_while_no_replica_accepts_entries() {
