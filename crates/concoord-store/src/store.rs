@@ -82,7 +82,7 @@ impl Summaries {
     /// Returns a digest of all keys and versions.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        let used = self.0.iter().filter(|(_, summary)| summary.records > 0);
+        let used = self.0.iter().filter(|(_, summary)| **summary != Summary::default());
         used.fold(0, |seed, (name, table)| xxh3_64_with_seed(name.as_bytes(), seed ^ table.digest))
     }
 }

@@ -94,23 +94,27 @@ pub struct Summary {
     pub(crate) checksums: u64,
 }
 
+type Operation = fn(u64, u64) -> u64;
+
 impl Summary {
     pub(crate) fn add(&mut self, key: &[u8], record: &Record) {
-        self.combine(key, record, u64::wrapping_add);
+        self.combine(key, record, u64::saturating_add, u64::wrapping_add);
     }
 
+    /// After a lost write, this may be a record that was never added. The scan finds that by the
+    /// hashes. Until then the sizes must stay plausible, since quotas use them.
     pub(crate) fn subtract(&mut self, key: &[u8], record: &Record) {
-        self.combine(key, record, u64::wrapping_sub);
+        self.combine(key, record, u64::saturating_sub, u64::wrapping_sub);
     }
 
-    fn combine(&mut self, key: &[u8], record: &Record, operation: fn(u64, u64) -> u64) {
-        self.records = operation(self.records, 1);
-        self.bytes = operation(self.bytes, (key.len() + record.value.len()) as u64);
+    fn combine(&mut self, key: &[u8], record: &Record, sizes: Operation, hashes: Operation) {
+        self.records = sizes(self.records, 1);
+        self.bytes = sizes(self.bytes, (key.len() + record.value.len()) as u64);
         if record.value.len() > LARGE_VALUE_BYTES {
-            self.large_bytes = operation(self.large_bytes, record.value.len() as u64);
+            self.large_bytes = sizes(self.large_bytes, record.value.len() as u64);
         }
-        self.digest = operation(self.digest, xxh3_64_with_seed(key, record.version));
-        self.checksums = operation(self.checksums, record.checksum.into());
+        self.digest = hashes(self.digest, xxh3_64_with_seed(key, record.version));
+        self.checksums = hashes(self.checksums, record.checksum.into());
     }
 }
 
@@ -135,4 +139,17 @@ fn checksum(key: &[u8], version: u64, value: &[u8]) -> u32 {
 /// Locks a mutex. A panic of another thread ends the replica, so poisoning says nothing new.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_that_was_never_added_spoils_only_the_hashes() {
+        let mut summary = Summary::default();
+        summary.subtract(b"key", &Record::new(b"key", 1, vec![0; 1 << 20].into()));
+        assert_eq!((summary.records, summary.bytes, summary.large_bytes), (0, 0, 0));
+        assert_ne!(summary, Summary::default());
+    }
 }
