@@ -111,15 +111,19 @@ impl World {
             let found = self.nodes.iter().position(|node| node.id == id && node.replica.is_some());
             found.is_some_and(|at| !self.is_paused(at)) && !self.leaving.contains(&id)
         };
+        let voters = view.voters().count();
         if view.role(id) != Some(Role::Voter) {
-            return !self.spares_learners;
+            // The leader may have logged its promotion. Then it is one more dead voter, which matters
+            // if another one is dead already.
+            let is_up = |id| self.nodes.iter().any(|node| node.id == id && node.replica.is_some());
+            let up = view.voters().filter(|voter| is_up(voter.id)).count();
+            return !self.spares_learners && (up == voters || 2 * up > voters + 1);
         }
         // The leader alone may have logged the removal of a silent member. That member commits the
         // entry with it when it returns, so the third one must not have died.
         if self.no_deaths_while_cut && !self.cut.is_empty() {
             return false;
         }
-        let voters = view.voters().count();
         let left = view.voters().filter(|voter| voter.id != id && awake(voter.id)).count();
         // A witness can't continue without a replica that has the object.
         if !view.voters_with_objects().any(|member| member.id != id && awake(member.id)) {
