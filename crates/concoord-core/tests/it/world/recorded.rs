@@ -42,7 +42,8 @@ impl World {
             assert!(range.contains(&position) && last.replace(position) < Some(position));
             own += 1;
             if let Some(other) = known.records.get(&position) {
-                assert_eq!(certain(record), certain(Record::decode(other).unwrap()), "node {node}");
+                let other = certain(Record::decode(other).unwrap());
+                assert_eq!(certain(record), other, "the history of node {node} differs");
                 let is_replay = known.ranges.iter().any(|((of, _), ranges)| {
                     *of == node && ranges.iter().any(|it| it.contains(&position))
                 });
@@ -50,7 +51,7 @@ impl World {
                 continue;
             }
             let is_covered = known.ranges.values().flatten().any(|it| it.contains(&position));
-            assert!(!is_covered, "only node {node} has {record:?}");
+            assert!(!is_covered, "histories differ: only node {node} has {record:?}");
             known.records.insert(position, batch.records.slice_ref(bytes));
             // The calls of a transaction share its number.
             if let (Kind::Call, Some(caller), None) = (act.kind, act.caller, record.parent) {
@@ -59,7 +60,7 @@ impl World {
             }
         }
         let all = known.records.range(range.clone()).count();
-        assert_eq!(own, all, "node {node} lacks records of {range:?}");
+        assert_eq!(own, all, "histories differ: node {node} lacks records of {range:?}");
         let ranges = known.ranges.entry(process).or_default();
         match ranges.last_mut() {
             Some(last) if last.end == range.start => last.end = range.end,
