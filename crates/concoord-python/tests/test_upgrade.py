@@ -403,6 +403,7 @@ def other_pythons() -> dict[int, str]:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)
 def test_python_changes_one_host_after_the_other(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -427,17 +428,19 @@ def test_python_changes_one_host_after_the_other(
         for minor, python in pythons.items():
             site.upgrade(FIRST, "--python", python)
             assert ledger.python() == minor
-        until(lambda: all(saved_pythons(site, n) == {f"3.{max(pythons)}"} for n in range(3)))
+        assert {saved_python(site, n) for n in range(3)} == {f"3.{max(pythons)}"}
         restart_each(newest)
         assert "this would switch Python from" in site.upgrade(FIXED, code=8)
 
 
-def saved_pythons(site: Site, number: int) -> set[str]:
-    """Return the version of Python in the latest snapshot of a replica, if it can be read."""
-    files = site.folder.glob(f"{number}/data/snapshot-*[0-9]")
-    latest = max(files, key=lambda file: int(file.name.removeprefix("snapshot-")))
-    output, _ = site.command("dev", "snapshot", "show", "--json", str(latest)).communicate()
-    return {json.loads(output)["code"]["Python"]} if output else set()
+def saved_python(site: Site, number: int) -> str:
+    """Wait until a replica has stored a checkpoint, and return the version of Python in it."""
+    file = f"backup-{number}"
+    saving = site.command("dev", "snapshot", "save", file, "-b", site.address(number))
+    _, errors = saving.communicate()
+    assert saving.returncode == 0, errors
+    output, _ = site.command("dev", "snapshot", "show", "--json", file).communicate()
+    return json.loads(output)["code"]["Python"]
 
 
 def test_check_command_exits_with_14_for_findings(site: Site) -> None:
