@@ -234,10 +234,10 @@ class Leases:
         return {int(entry["lease"]) for entry in entries}
 
     def _check(self) -> None:
-        leased, now = self._leased(), time.monotonic()
-        left = {lease: end - now for lease, end in self._deadlines.items()}
-        early = {lease: left[lease] for lease in left.keys() - leased if left[lease] > 0}
+        before, leased, now = time.monotonic(), self._leased(), time.monotonic()
+        ends = self._deadlines.items()
+        early = {lease: end - now for lease, end in ends if lease not in leased and end > now}
         require(not early, f"the keys of these leases went so many seconds too early: {early}")
-        late = [lease for lease in leased & left.keys() if left[lease] < -CALL_SECONDS_MAX]
+        late = [lease for lease, end in ends if lease in leased and end + CALL_SECONDS_MAX < before]
         require(not late, f"the keys of these leases have outlived them: {late}")
-        self._deadlines = {lease: end for lease, end in self._deadlines.items() if lease in leased}
+        self._deadlines = {lease: end for lease, end in ends if lease in leased}
