@@ -209,6 +209,16 @@ def test_overwriting_is_not_refused_because_an_idle_object_is_large(replicas: Li
         replicas.hoard("small").ignore(bytes(3 * MIB))
 
 
+def test_above_the_quota_arguments_count_until_they_are_measured(replicas: Limited) -> None:
+    replicas.begin(1, "--memory-quota", "22MiB")
+    replicas.hoard("small").add(1)
+    replicas.hoard("large").add(bytes(2 * MIB))
+    replicas.until(lambda: replicas.quota()["refusing"] == "additions")
+    replicas.restart()
+    fill(lambda _: replicas.hoard("small").ignore(bytes(MIB)), most=50)
+    replicas.until(lambda: works(lambda: replicas.hoard("large").clear()))
+
+
 def test_data_that_a_method_generates_is_measured(replicas: Limited) -> None:
     replicas.begin(1, "--quota", "8MiB")
     fill(lambda _: replicas.hoard(0).generate(100_000), most=1500)

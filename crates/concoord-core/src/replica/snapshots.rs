@@ -241,6 +241,7 @@ impl Snapshots {
         if version1::has_blocks(parts.machine) {
             return self.reload(at, parts);
         }
+        self.meter.note_checkpoint(at.0, parts.machine);
         self.checkpoints.begin(at, parts);
         self.keep_log(parts);
     }

@@ -119,8 +119,8 @@ struct Schedule {
     calls: usize,
     bytes: usize,
     disk_bytes: usize,
-    /// The size of the largest record of the last one.
-    largest_record: usize,
+    /// The size of the largest record of the last one; `None` after a start.
+    largest_record: Option<usize>,
     is_wanted: bool,
     proposed: Option<Duration>,
 }
@@ -148,10 +148,11 @@ impl Checkpoints {
     pub(super) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
         let schedule = &mut self.schedule;
         // A large object is written as a whole. So it is written less often.
-        let factor = 1 + schedule.largest_record / (CHECKPOINT_ENTRY_BYTES / 4);
+        let largest = schedule.largest_record.unwrap_or(0);
+        let factor = 1 + largest / (CHECKPOINT_ENTRY_BYTES / 4);
         let is_due = schedule.calls / factor >= CHECKPOINT_CALLS
             || schedule.bytes / factor >= CHECKPOINT_ENTRY_BYTES
-            || schedule.disk_bytes >= facts.config.snapshot_bytes.max(schedule.largest_record);
+            || schedule.disk_bytes >= facts.config.snapshot_bytes.max(largest);
         let is_needed =
             schedule.is_wanted || is_due && self.open.is_empty() && facts.is_serving_leader();
         // The last proposal may still be committed.
@@ -227,7 +228,7 @@ impl Checkpoints {
         self.carried.merge(open.changes);
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
-        self.schedule.largest_record = changes.sizes().max().unwrap_or(0);
+        self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes = changes.sizes().sum();
         let Open { index, term, .. } = open;
         let mut checkpoint =
@@ -307,9 +308,10 @@ impl Checkpoints {
         (self.latest() == self.stored()).then_some(self.schedule.bytes)
     }
 
-    /// Whether a checkpoint is under way, and the last one had a large record.
-    pub(super) fn saves_large_record(&self) -> bool {
-        self.latest() != self.stored() && self.schedule.largest_record > LARGE_VALUE_BYTES
+    /// Whether a checkpoint is under way, and the last one had a large record or is unknown.
+    pub(super) fn may_save_large_record(&self) -> bool {
+        self.latest() != self.stored()
+            && self.schedule.largest_record.is_none_or(|it| it > LARGE_VALUE_BYTES)
     }
 
     /// Returns the indexes that the store has or will get, in order.

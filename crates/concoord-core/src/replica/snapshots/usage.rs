@@ -18,7 +18,8 @@
 //!    last one may have filled a quota, and soon after any entry while calls are refused. The worker
 //!    asks for one when its memory has grown, since a method may generate data.
 //! 6. Calls continue while a large hosted object is saved. The leader estimates what they add, and
-//!    reports the estimate if it exceeds 1.25 times the memory quota.
+//!    reports the estimate if it exceeds 1.25 times the memory quota. If the measured usage exceeds
+//!    that quota, the leader uses the estimate even while the large object is idle.
 //!
 //! # Invariants
 //!
@@ -37,7 +38,7 @@ use tracing::Level;
 
 use super::checkpoints::Checkpoints;
 use crate::format::entry::Command;
-use crate::machine::TABLE;
+use crate::machine::{Machine, TABLE};
 use crate::replica::base::{Actions, Facts};
 
 /// Memory of a record of the state machine, besides its bytes. An entry of a `Map` takes this much,
@@ -75,8 +76,10 @@ pub(super) struct UsageMeter {
     proposed: Option<(Command, Duration)>,
     /// When a checkpoint was last requested or under way.
     measured: Duration,
-    /// The stored checkpoint and the later ones, each with the bytes that the worker had got by then.
-    sent_bytes: VecDeque<(u64, u64)>,
+    /// The bytes of arguments that the worker had got at the stored checkpoint.
+    sent_at_stored: u64,
+    /// The same for each later checkpoint, after its index.
+    sent_at_later: VecDeque<(u64, u64)>,
     /// The refusal that this replica last logged; `None` until the cluster has quotas.
     noted: Option<Refusing>,
 }
@@ -106,14 +109,17 @@ impl UsageMeter {
             checkpoints.want(state.last_checkpoint + 1);
             self.measured = facts.now();
         }
+        // `may_save_large_record` misses an object that was idle. Above the quota, there is no room
+        // for that error.
+        let is_above = state.quotas.limits.is_some_and(|limits| usage.memory > limits.memory);
         // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
-        let saves_large_object = !is_failing
-            && checkpoints.saves_large_record()
+        let needs_estimate = !is_failing
+            && (is_above || checkpoints.may_save_large_record())
             && summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
         let feared = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
         let level = |usage| Some(Excess::of(usage, state.quotas.limits?)?.refusing);
         let is_urgent = level(feared) == Some(Refusing::Writes) && level(feared) != level(usage);
-        let usage = if saves_large_object && is_urgent { feared } else { usage };
+        let usage = if needs_estimate && is_urgent { feared } else { usage };
         let command = match state.quotas.limits {
             None if checkpoint == 0 => return None,
             Some(_) if checkpoint < state.quotas.measured_at => return None,
@@ -131,21 +137,20 @@ impl UsageMeter {
         Some(command)
     }
 
-    /// Returns the bytes of the arguments that the worker has got since a checkpoint.
+    /// The checkpoint with that index begins.
+    pub(super) fn note_checkpoint(&mut self, index: u64, machine: &Machine) {
+        self.sent_at_later.push_back((index, machine.steps().sent_bytes()));
+    }
+
+    /// Returns the bytes of the arguments that the worker has got since the stored checkpoint.
     fn sent_since(&mut self, stored: u64, facts: Facts<'_>) -> u64 {
-        let (last, sent) =
-            (facts.machine.state().last_checkpoint, facts.machine.steps().sent_bytes());
-        // After a restart, all steps that were repeated come after the stored checkpoint.
-        if self.sent_bytes.is_empty() {
-            self.sent_bytes.push_back((stored, 0));
+        while let Some(&(index, sent)) = self.sent_at_later.front()
+            && index <= stored
+        {
+            self.sent_at_stored = sent;
+            self.sent_at_later.pop_front();
         }
-        if self.sent_bytes.back().is_some_and(|(index, _)| *index != last) {
-            self.sent_bytes.push_back((last, sent));
-        }
-        while self.sent_bytes.get(1).is_some_and(|(index, _)| *index <= stored) {
-            self.sent_bytes.pop_front();
-        }
-        self.sent_bytes.front().map_or(0, |(_, before)| sent - before)
+        facts.machine.steps().sent_bytes() - self.sent_at_stored
     }
 
     fn needs_checkpoint(
