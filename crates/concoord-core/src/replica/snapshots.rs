@@ -173,6 +173,7 @@ impl Snapshots {
     pub(crate) fn installed(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
         self.install_fallback(snapshot, parts);
         self.discard();
+        self.meter.note_checkpoint(snapshot.index, parts.machine);
         self.checkpoints.restart(snapshot, parts.config.member.durable);
         if let Content::Tables(view) = &snapshot.content {
             self.summaries = view.summaries();

@@ -119,7 +119,7 @@ struct Schedule {
     calls: usize,
     bytes: usize,
     disk_bytes: usize,
-    /// The size of the largest record of the last one; `None` after a start.
+    /// The size of the largest record of the last one; `None` after a start or a snapshot.
     largest_record: Option<usize>,
     is_wanted: bool,
     proposed: Option<Duration>,

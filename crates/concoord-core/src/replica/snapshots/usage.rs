@@ -78,7 +78,7 @@ pub(super) struct UsageMeter {
     measured: Duration,
     /// The bytes of arguments that the worker had got at the stored checkpoint.
     sent_at_stored: u64,
-    /// The same for each later checkpoint, after its index.
+    /// The index of each later checkpoint, and the bytes at that point.
     sent_at_later: VecDeque<(u64, u64)>,
     /// The refusal that this replica last logged; `None` until the cluster has quotas.
     noted: Option<Refusing>,
@@ -109,8 +109,8 @@ impl UsageMeter {
             checkpoints.want(state.last_checkpoint + 1);
             self.measured = facts.now();
         }
-        // `may_save_large_record` misses an object that was idle. Above the quota, there is no room
-        // for that error.
+        // `may_save_large_record` is false if the large object was idle at the last checkpoint. Above
+        // the quota, estimate anyway.
         let is_above = state.quotas.limits.is_some_and(|limits| usage.memory > limits.memory);
         // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
         let needs_estimate = !is_failing
@@ -137,7 +137,7 @@ impl UsageMeter {
         Some(command)
     }
 
-    /// The checkpoint with that index begins.
+    /// The machine is at the checkpoint with that index: its own, or that of a snapshot.
     pub(super) fn note_checkpoint(&mut self, index: u64, machine: &Machine) {
         self.sent_at_later.push_back((index, machine.steps().sent_bytes()));
     }
