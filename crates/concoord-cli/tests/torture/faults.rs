@@ -329,14 +329,18 @@ fn fill(cluster: &mut Cluster, host: u8, hold: Duration) {
     faulty_disk::fill(&folder);
     grow_log(cluster.setup.kind, &cluster.bootstrap());
     let replica = cluster.replica(host);
-    until("the disk is full", || has_logged(replica, before, "no entries until there is space"));
+    // If checkpoints shorten the log as fast as it grows, only the store lacks space.
+    until("the disk is full", || has_logged(replica, before, "until there is space"));
     sleep(hold);
     // Deleting its own files may have made room already.
-    let full = replica.log().rfind("no entries until there is space").unwrap_or(before);
+    let (full, recovered) = match replica.log().rfind("no entries until there is space") {
+        Some(full) if full >= before => (full, "the disk has space again"),
+        _ => (before, "the store has space again"),
+    };
     faulty_disk::free(&folder);
     until("the replica continues", || {
         // After the dead timeout, the others remove it. It then deletes its files and joins again.
-        has_logged(replica, full, "the disk has space again")
+        has_logged(replica, full, recovered)
             || has_logged(replica, before, "restarts as a new member")
     });
     restart_if_ended(replica);
