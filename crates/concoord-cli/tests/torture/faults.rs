@@ -333,9 +333,10 @@ fn fill(cluster: &mut Cluster, host: u8, hold: Duration) {
     until("the disk is full", || has_logged(replica, before, "until there is space"));
     sleep(hold);
     // Deleting its own files may have made room already.
-    let (full, recovered) = match replica.log().rfind("no entries until there is space") {
+    let log = replica.log();
+    let (full, recovered) = match log.rfind("no entries until there is space") {
         Some(full) if full >= before => (full, "the disk has space again"),
-        _ => (before, "the store has space again"),
+        _ => (log.rfind("until there is space").unwrap_or(before), "the store has space again"),
     };
     faulty_disk::free(&folder);
     until("the replica continues", || {
