@@ -57,7 +57,8 @@ function focusPage() {
   (location.hash === address("objects") ? $("#search") : heading)?.focus();
 }
 
-addEventListener("hashchange", () => {
+// "hashchange" comes later than the new address, so the old page would get the keys in between.
+addEventListener("popstate", () => {
   takeTokenFromAddress();
   openPage();
   scrollTo(0, 0);

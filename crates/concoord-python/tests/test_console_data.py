@@ -218,6 +218,19 @@ def test_tree_opens_the_parts_that_were_left_out(api: Api, page: Page) -> None:
     expect(node(page, "249")).to_contain_text("'m249'")
 
 
+def test_key_right_after_a_click_reaches_the_new_page(page: Page) -> None:
+    # A busy browser handles keys before the events that the click has queued.
+    click_and_type = """link => {
+        link.click();
+        document.body.dispatchEvent(new KeyboardEvent("keydown", { key: "/", bubbles: true }));
+        return [location.hash, document.activeElement.id];
+    }"""
+    link = panel(page, "Classes").get_by_role("link", name="Account")
+    assert link.evaluate(click_and_type) == ["#/objects?class=bank.Account", "search"]
+    page.keyboard.type("page-")
+    expect(page).to_have_url(re.compile(r"Account&prefix=page-$"))
+
+
 def test_texts_of_users_stay_text_and_forms_call_the_object_of_the_page(
     api: Api, page: Page
 ) -> None:
