@@ -2,6 +2,7 @@
 
 use concoord_protocol::view::RemovalReason;
 
+use crate::member_changes::add_learner;
 use crate::sim::{SECOND, cluster};
 use crate::world::World;
 use crate::world::disk::End;
@@ -86,4 +87,20 @@ fn lost_quorum_is_logged_once_with_the_missing_replicas() {
     world.start(0, vec![]);
     world.run_for(3 * SECOND);
     assert_eq!(count(&world, 2, "quorum regained"), 1, "{:?}", world.notes);
+}
+
+#[test]
+fn learner_that_is_cut_off_logs_its_lost_leader_and_no_lost_quorum() {
+    let mut world = start(3, true);
+    let learner = add_learner(&mut world);
+    let leader = world.address(world.leader());
+    (0..3).for_each(|voter| world.partition(voter, learner));
+    world.wait_for(4 * SECOND, |world| count(world, learner, "lost contact") > 0);
+    world.heal();
+    world.run_for(3 * SECOND);
+    for event in ["lost", "regained"] {
+        let text = format!("{event} contact with {leader}");
+        assert_eq!(count(&world, learner, &text), 1, "{:?}", world.notes);
+    }
+    assert_eq!(count(&world, learner, "quorum"), 0, "{:?}", world.notes);
 }

@@ -539,7 +539,7 @@ fn learner_does_not_vote_until_it_is_promoted() {
 }
 
 /// Adds a replica that joins through node 0 and stays a learner.
-fn add_learner(world: &mut World) -> usize {
+pub(crate) fn add_learner(world: &mut World) -> usize {
     let learner = world.add_node();
     world.set_learner(learner);
     let through = world.address(0);

@@ -9,7 +9,7 @@ use std::fmt;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::version::Version;
-use concoord_protocol::view::{Change, RemovalReason, View};
+use concoord_protocol::view::{Change, RemovalReason, Role, View};
 use tracing::Level;
 
 use crate::replica::base::{Actions, Facts};
@@ -24,9 +24,9 @@ pub(super) enum Notice {
     NewLeader(Address, u64),
     QuorumLost(MissingVoters),
     QuorumRegained,
-    /// The leader has lost contact with that member.
+    /// The leader has lost contact with that member, or a learner with that leader.
     ContactLost(Address),
-    /// The leader has contact with that member again.
+    /// That contact is back.
     ContactRegained(Address),
     Joined(Address),
     /// A replica joined at the address of a removed member.
@@ -82,9 +82,9 @@ struct Situation {
     leader: Option<(Address, u64)>,
     /// The missing replicas, if there is no quorum.
     missing: Option<MissingVoters>,
-    /// Only at the leader: members with which it has contact.
+    /// Members with which it has contact. The leader watches all, and a learner its leader.
     heard: BTreeSet<Address>,
-    /// Only at the leader: members with which it has no contact.
+    /// Watched members with which it has no contact.
     silent: BTreeSet<Address>,
 }
 
@@ -100,7 +100,8 @@ impl Notices {
     /// Notes what has changed since the last comparison.
     pub(super) fn tick(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         if facts.clock.is_every(COMPARE_TICKS) {
-            for notice in self.compare(situation(facts)) {
+            let last_leader = self.leader.as_ref().map(|(address, _)| address);
+            for notice in self.compare(situation(facts, last_leader)) {
                 actions.note(notice.level(), notice.to_string());
             }
         }
@@ -134,7 +135,7 @@ impl Notices {
     }
 }
 
-fn situation(facts: Facts<'_>) -> Situation {
+fn situation(facts: Facts<'_>, last_leader: Option<&Address>) -> Situation {
     let me = facts.id();
     let view = facts.view();
     let silence = facts.config.election_timeout;
@@ -149,6 +150,11 @@ fn situation(facts: Facts<'_>) -> Situation {
         missing: if leader.is_some() || is_electing { None } else { facts.missing_voters() },
         ..Situation::default()
     };
+    // A learner takes no part in elections, so it can't tell whether the voters reach each other.
+    if view.role(me) != Some(Role::Voter) {
+        situation.silent.extend(situation.missing.take().and(last_leader).cloned());
+        situation.heard.extend(situation.leader.iter().map(|(address, _)| address.clone()));
+    }
     if facts.consensus.is_leader() {
         for (member, _) in view.members.iter().filter(|(member, _)| member.id != me) {
             if facts.heard_within(member.id, 2 * silence) {
