@@ -135,7 +135,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
             if let Some(warning) = check_releases(&cluster_view(&options.cluster.bootstrap())?)? {
                 note(warning);
             }
-            note(format!("This will {steps}. {}", pause_notice(is_version_1)));
+            note(format!("This will {steps}. {}", pause_notice(&plan, old, &new, is_version_1)));
             let started = Instant::now();
             for request in &requests {
                 upgrade(&client, request)?;
@@ -301,9 +301,11 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     Err(failure)
 }
 
-const fn pause_notice(is_version_1: bool) -> &'static str {
+fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'static str {
     if is_version_1 {
         "Calls wait while the replicas migrate their objects."
+    } else if plan.changes.migrated_classes(old, new).is_empty() {
+        "No object needs a migration."
     } else {
         "The replicas migrate their objects in the background. Calls wait only at the end."
     }

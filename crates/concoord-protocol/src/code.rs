@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::Address;
 use crate::error::ExternalError;
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::{Fingerprint, RULE};
 use crate::interface::Interface;
 use crate::value::Value;
 
@@ -107,6 +107,21 @@ pub struct ClassChanges {
     /// The [digest](Code::digest) of the code that the request was made for. If the cluster has other
     /// code by now, it refuses the request, which might undo another operator's upgrade.
     pub replaces: Option<u64>,
+}
+
+impl ClassChanges {
+    /// Returns the classes of the old code whose objects must be migrated.
+    #[must_use]
+    pub fn migrated_classes(&self, old: &Code, new: &Code) -> Vec<String> {
+        // Each class may store values of any module. Only additions are sure to change no value.
+        let has_changed = old.fingerprint.differing(&new.fingerprint).into_iter().any(|name| {
+            old.fingerprint.get(name).is_some() && name != RULE && !name.starts_with("class ")
+        });
+        let mut classes = old.classes();
+        classes.retain(|class| !self.removed.contains(class));
+        classes.retain(|class| has_changed || self.renamed.contains_key(class));
+        classes
+    }
 }
 
 /// Why an upgrade was refused or aborted. The cluster continues with its old code.

@@ -602,7 +602,9 @@ def test_upgrade_adds_the_classes_that_jobs_need(tmp_path):
         task = jobs.task(lambda job: 1)
         with pytest.raises(RefusedError, match="concoord upgrade"):
             jobs.run_forever()
-        assert "booking.Booking is not here" in upgrade("Jobs").stderr
+        notes = upgrade("Jobs").stderr
+        assert "booking.Booking is not here" in notes
+        assert "No object needs a migration" in notes
         with jobs.worker():
             assert task.start().result(30) == 1
     with Cluster(1, Jobs) as cluster:

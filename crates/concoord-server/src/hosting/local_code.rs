@@ -18,7 +18,7 @@ use concoord_store::Tables;
 use tokio::task::spawn_blocking;
 
 use self::backup_error::{BackupError, or_by_position};
-use crate::hosting::migration::{Migrator, migrated_classes};
+use crate::hosting::migration::Migrator;
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
@@ -168,7 +168,7 @@ async fn migrate_tables(
     fields: FieldMatching,
     spec: &WorkerSpec,
 ) -> Result<Tables, BackupError> {
-    let classes = migrated_classes(saved, migration);
+    let classes = migration.changes.migrated_classes(saved, &migration.code);
     let mut exporter = None;
     if !classes.is_empty() {
         let start = |code: &Arc<Code>| {

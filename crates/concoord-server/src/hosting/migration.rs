@@ -11,8 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_protocol::code::{Code, Migration, UpgradeError};
-use concoord_protocol::fingerprint::RULE;
+use concoord_protocol::code::{Migration, UpgradeError};
 use concoord_protocol::message::{ExportPage, OBJECT_KEY};
 use concoord_store::{Follower, Store, StoreError, Table, Tables};
 use tokio::task::spawn_blocking;
@@ -42,19 +41,6 @@ struct MigratedClass {
     name: String,
     table: Table,
     written: Follower,
-}
-
-/// Returns the classes of the old code whose objects must be migrated.
-pub(crate) fn migrated_classes(old: &Code, migration: &Migration) -> Vec<String> {
-    // Each class may store values of any module. Only additions are sure to change no value.
-    let differing = old.fingerprint.differing(&migration.code.fingerprint);
-    let has_changed = differing.into_iter().any(|name| {
-        old.fingerprint.get(name).is_some() && name != RULE && !name.starts_with("class ")
-    });
-    let mut classes = old.classes();
-    classes.retain(|class| !migration.changes.removed.contains(class));
-    classes.retain(|class| has_changed || migration.changes.renamed.contains_key(class));
-    classes
 }
 
 impl Migrator {

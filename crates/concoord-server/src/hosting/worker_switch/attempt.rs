@@ -11,7 +11,7 @@ use concoord_protocol::code::Migration;
 use concoord_protocol::version::Version;
 use tokio::time::sleep;
 
-use crate::hosting::migration::{Migrator, check_removed, migrated_classes};
+use crate::hosting::migration::{Migrator, check_removed};
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -93,9 +93,9 @@ impl Attempt {
                 .flat_map(|old| old.code().classes().into_iter().map(move |it| (old, it)));
             let tables =
                 classes.map(|(old, class)| (class.clone(), old.tables().of(&class))).collect();
-            let exporter = worker
-                .as_ref()
-                .map(|old| (Rc::clone(old), migrated_classes(old.code(), migration)));
+            let exporter = worker.as_ref().map(|old| {
+                (Rc::clone(old), migration.changes.migrated_classes(old.code(), &migration.code))
+            });
             let started =
                 Migrator::start(spec, (store.clone(), tables), exporter, migration).await?;
             let migrator = migrator.insert(started);
