@@ -39,7 +39,7 @@ pub(crate) use self::records::Records;
 pub(crate) use self::running::{first_token, running_caller};
 use self::saving::Snapshot;
 use self::socket::{READ_BYTES, is_gone, receive};
-use self::steps::{Host, LastNames};
+use self::steps::Host;
 use crate::interface::{self, InterfaceTuple};
 
 /// Limit for a frame from the replica, in bytes. The frame contains all reads of one of its turns.
@@ -106,7 +106,7 @@ impl Worker {
         let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let socket = socket.ok_or_else(|| PyRuntimeError::new_err("this worker serves already"))?;
         Service {
-            host: Host::new(host),
+            host: Host::new(host, Version::V1)?,
             records: None,
             has_store: false,
             socket,
@@ -332,10 +332,11 @@ impl<'py> Service<'py> {
     }
 
     fn apply_all(&mut self, calls: &[HostedCall]) -> PyResult<()> {
-        let (mut progress, mut names) = (Vec::new(), LastNames::default());
+        let (mut progress, mut last) = (Vec::new(), None);
+        self.done.reserve(calls.len());
         for call in calls {
             self.flush_if_due()?;
-            self.host.apply(call, &mut names, &mut progress)?;
+            self.host.apply(call, &mut last, &mut progress)?;
             progress.drain(..).try_for_each(|done| self.add(done))?;
         }
         // A worker that starts from a checkpoint does not know the last step either.

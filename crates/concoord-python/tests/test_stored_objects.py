@@ -142,6 +142,21 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
         assert len(reader.store.read) > len(roomy.store.read)
 
 
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_results_do_not_depend_on_which_calls_share_a_request(seed: int) -> None:
+    """Within a request, a step reuses what the previous one has looked up."""
+    chance = random.Random(seed)
+    methods = {ACCOUNT: [("swap",), ("note", "x"), ("tag", 1), ("untag", 1)], HOOKED: [("draw",)]}
+    steps = []
+    for _ in range(300):
+        name, of = chance.choice(["", "a"]), chance.choice([ACCOUNT, HOOKED])
+        method = chance.choice([*methods[of], ("look",), ("delete object",)])
+        steps += [call(name, *method, of=of)] * chance.randrange(1, 4)
+    with WorkerProcess(ACCOUNT, HOOKED) as whole, WorkerProcess(ACCOUNT, HOOKED) as divided:
+        expected = [outcome for step in steps for outcome in divided.apply(step, index=1)]
+        assert list(map(repr, whole.apply(*steps, index=1))) == list(map(repr, expected))
+
+
 def test_checkpoint_writes_only_the_objects_that_were_called(accounts: WorkerProcess) -> None:
     accounts.apply(call(5, "tag", "x"), call("new", "swap"), call(7, "delete object"))
     assert look(accounts, 9)[0] == [9]

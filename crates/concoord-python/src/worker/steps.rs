@@ -1,5 +1,6 @@
 //! Runs steps and reads with the Python part of a worker.
 
+mod callee;
 mod inner_calls;
 mod inspecting;
 
@@ -17,48 +18,42 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyList, PyString};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
+use self::callee::{Callee, Key, is_same};
 use super::{notes, running};
 use crate::value::{arguments_to_python, encode_raised, encode_result};
 
 /// A parked call that has ended: a `concoord._host.host.Ended`.
 type Ended<'py> = (u64, u64, Bound<'py, PyAny>, Bound<'py, PyAny>);
 
-/// A `concoord._host.host.Step`: session, sequence number, thread, method, and the key of the object.
-type Step<'py> = (u64, u64, u64, Text<'py>, Option<(Text<'py>, Text<'py>)>);
-type Text<'py> = Bound<'py, PyString>;
-
-/// The names in the previous step of an entry. The next one mostly has the same, and Python need not
-/// create, hash and compare them again.
-#[derive(Default)]
-pub(super) struct LastNames<'py> {
-    method: Option<Text<'py>>,
-    class: Option<Text<'py>>,
-}
-
 /// The Python part of a worker: a `concoord._host.host.Host`.
 pub(super) struct Host<'py> {
     pub(super) object: Bound<'py, PyAny>,
+    /// Its method `begin_step`, and its attribute `plain_methods`. Each step needs them.
+    begin_step: Bound<'py, PyAny>,
+    plain_methods: Bound<'py, PyDict>,
     /// The default class, as long as the keys of the objects leave it out, as in version 1.
     unnamed_class: Option<String>,
     /// Whether any method receives its `Command`, and so can make its caller wait.
     passes_commands: bool,
-    /// Its `Outbox`, once the classes are loaded.
-    outbox: Option<Bound<'py, PyList>>,
+    /// Its `Outbox`.
+    outbox: Bound<'py, PyList>,
     /// The cluster version of the current request. Results that a release has changed depend on it.
     version: Version,
 }
 
 impl<'py> Host<'py> {
-    pub(super) const fn new(object: Bound<'py, PyAny>) -> Self {
-        Self {
+    pub(super) fn new(object: Bound<'py, PyAny>, version: Version) -> PyResult<Self> {
+        Ok(Self {
+            begin_step: object.getattr("begin_step")?,
+            plain_methods: object.getattr("plain_methods")?.cast_into()?,
+            unnamed_class: object.getattr("unnamed_class")?.extract()?,
+            passes_commands: object.getattr("passes_commands")?.is_truthy()?,
+            outbox: object.getattr("outbox")?.cast_into()?,
             object,
-            unnamed_class: None,
-            passes_commands: false,
-            outbox: None,
-            version: Version::V1,
-        }
+            version,
+        })
     }
 
     pub(super) fn set_version(&mut self, version: Version) -> PyResult<()> {
@@ -71,14 +66,12 @@ impl<'py> Host<'py> {
 
     /// Reads what a request may have changed.
     pub(super) fn refresh(&mut self) -> PyResult<()> {
-        self.unnamed_class = self.object.getattr("unnamed_class")?.extract()?;
-        self.passes_commands = self.object.getattr("passes_commands")?.is_truthy()?;
-        self.outbox = Some(self.object.getattr("outbox")?.cast_into()?);
+        *self = Self::new(self.object.clone(), self.version)?;
         Ok(())
     }
 
     /// Returns the key under which the host has an object.
-    fn key<'a>(&self, ObjectName { class, name }: &'a ObjectName) -> (&'a str, &'a str) {
+    fn key<'a>(&self, ObjectName { class, name }: &'a ObjectName) -> Key<'a> {
         (if self.unnamed_class.as_ref() == Some(class) { "" } else { class }, name)
     }
 
@@ -87,8 +80,7 @@ impl<'py> Host<'py> {
         let steps = || calls.iter().flat_map(|call| call.step.parts());
         let mut keys: Vec<_> = steps().filter_map(|step| self.key_of(step)).collect();
         keys.extend(steps().filter_map(guard_of).map(|guard| self.key(&guard.object)));
-        // `==` calls `memcmp` also for an empty name, which takes very long with AVX-512.
-        keys.dedup_by(|next, last| next.0 == last.0 && next.1.bytes().eq(last.1.bytes()));
+        keys.dedup_by(|next, last| is_same(*next, *last));
         if keys.len() > 1 {
             self.object.call_method1("fetch", (keys,))?;
         }
@@ -96,17 +88,19 @@ impl<'py> Host<'py> {
     }
 
     /// Returns the key of the object that a client calls.
-    fn key_of<'a>(&self, step: &'a HostedStep) -> Option<(&'a str, &'a str)> {
+    fn key_of<'a>(&self, step: &'a HostedStep) -> Option<Key<'a>> {
         step.call()
             .filter(|_| !matches!(step, HostedStep::Query(..) | HostedStep::Transaction(..)))
             .map(|it| self.key(&it.object))
     }
 
     /// Runs a step. Appends its progress: the calls that it has woken, and then its own.
-    pub(super) fn apply(
+    ///
+    /// `last` is what the previous step of the request has called.
+    pub(super) fn apply<'a>(
         &self,
-        call: &HostedCall,
-        names: &mut LastNames<'py>,
+        call: &'a HostedCall,
+        last: &mut Option<Callee<'a, 'py>>,
         to: &mut Vec<StepProgress>,
     ) -> PyResult<()> {
         let HostedCall { number, first_token, ref step, .. } = *call;
@@ -116,15 +110,18 @@ impl<'py> Host<'py> {
         }
         // Before the first call, these are calls that a timer has woken.
         self.add_woken(number, to)?;
-        let begin_step = intern!(self.object.py(), "begin_step");
-        let method = self.object.call_method1(begin_step, (self.begun(step, names),))?;
+        let (begun, callee) = self.begun(step, last)?;
+        let instance = self.begin_step.call1((begun,))?;
         notes::begin_own(step.call());
         let outcome = if let HostedStep::Call(call) = step
-            && !method.is_none()
+            && let Some(function) = &callee.plain
+            && !instance.is_none()
             && call.guard.is_none()
             && !is_marked(&call.arguments)
         {
-            running::with_caller(Some(call), || self.call_found(&method, call))?
+            running::with_caller(Some(call), || {
+                self.end_or_park(self.execute_on(Some(instance), function, call))
+            })?
         } else {
             self.run_guarded(number, step, to)?
         };
@@ -135,19 +132,22 @@ impl<'py> Host<'py> {
         Ok(())
     }
 
-    /// Returns a step as the host knows it. Its random numbers and its `Command` depend on this only.
-    fn begun(&self, step: &HostedStep, last: &mut LastNames<'py>) -> Step<'py> {
-        let py = self.object.py();
-        let reuse = |last: &mut Option<Text<'py>>, text: &str| {
-            last.take_if(|last| *last != text);
-            last.get_or_insert_with(|| PyString::new(py, text)).clone()
+    /// Returns a step as a `concoord._host.host.Step`, and what it calls. Its random numbers and its
+    /// `Command` depend on that tuple only.
+    fn begun<'a, 'last>(
+        &self,
+        step: &'a HostedStep,
+        last: &'last mut Option<Callee<'a, 'py>>,
+    ) -> PyResult<(Bound<'py, PyTuple>, &'last Callee<'a, 'py>)> {
+        let (key, (id, method)) = (self.key_of(step), step.label());
+        last.take_if(|last| !last.is(key, method));
+        let callee = match last {
+            Some(callee) => callee,
+            None => last.insert(Callee::new(key, method, &self.plain_methods)?),
         };
-        let (CallId { session, sequence }, name) = step.label();
         let thread = step.call().map_or(0, |call| call.thread);
-        let key = self
-            .key_of(step)
-            .map(|(class, name)| (reuse(&mut last.class, class), PyString::new(py, name)));
-        (session.0, sequence, thread, reuse(&mut last.method, name), key)
+        let begun = (id.session.0, id.sequence, thread, &callee.method, &callee.key);
+        Ok((begun.into_pyobject(self.object.py())?, callee))
     }
 
     /// Runs a step in the name of its caller, unless its guard fails.
@@ -228,18 +228,15 @@ impl<'py> Host<'py> {
     /// returns what to call.
     fn call(&self, finder: &Bound<'py, PyString>, call: &MethodCall) -> PyResult<Option<Outcome>> {
         match self.find(finder, call) {
-            Ok(method) => self.call_found(&method, call),
+            Ok(method) => self.end_or_park(self.execute(&method, call)),
             // The constructor failed.
             Err(error) => Ok(Some(self.raise(&error))),
         }
     }
 
-    fn call_found(
-        &self,
-        method: &Bound<'py, PyAny>,
-        call: &MethodCall,
-    ) -> PyResult<Option<Outcome>> {
-        let error = match self.execute(method, call) {
+    /// Returns the outcome of a method that was executed; `None` if it has parked its call.
+    fn end_or_park(&self, executed: PyResult<Outcome>) -> PyResult<Option<Outcome>> {
+        let error = match executed {
             Ok(outcome) => return Ok(Some(outcome)),
             Err(error) => error,
         };
@@ -358,11 +355,21 @@ impl<'py> Host<'py> {
             let (class, method) = (call.object.class.clone(), call.method.clone());
             return Ok(Outcome::Refused(Refusal::NoSuchMethod { class, method }));
         }
+        self.execute_on(None, method, call)
+    }
+
+    /// Executes a function. `instance` precedes the arguments of the call.
+    fn execute_on(
+        &self,
+        instance: Option<Bound<'py, PyAny>>,
+        function: &Bound<'py, PyAny>,
+        call: &MethodCall,
+    ) -> PyResult<Outcome> {
         let (positional, keyword) = match Arguments::decode(&call.arguments) {
-            Ok(arguments) => arguments_to_python(method.py(), &arguments)?,
+            Ok(arguments) => arguments_to_python(function.py(), instance, &arguments)?,
             Err(error) => return Ok(Outcome::Refused(Refusal::Malformed(error.to_string()))),
         };
-        encode_result(&method.call(positional, keyword.as_ref())?, self.version)
+        encode_result(&function.call(positional, keyword.as_ref())?, self.version)
             .map(Outcome::Returned)
     }
 
@@ -382,7 +389,10 @@ impl<'py> Host<'py> {
         has_succeeded: bool,
         to: &mut Vec<StepProgress>,
     ) -> PyResult<()> {
-        let Some(outbox) = self.outbox.as_ref().filter(|it| !it.is_empty()) else { return Ok(()) };
+        let outbox = &self.outbox;
+        if outbox.is_empty() {
+            return Ok(());
+        }
         for event in
             outbox.call_method1(intern!(outbox.py(), "take"), (has_succeeded,))?.try_iter()?
         {

@@ -50,18 +50,26 @@ class Draws:
     it and the current entry at the next draw, since most steps draw nothing.
     """
 
+    __slots__ = ("_buffer", "_count", "_key", "_seed", "step", "taken")
+
     def __init__(self) -> None:
         """Start before any entry."""
         self.taken = 0
         """How many draws there have been."""
         self.reset(b"")
 
-    def reset(self, key: bytes) -> None:
-        """Restart from a key."""
+    def reset(self, seed: bytes) -> None:
+        """Restart from a seed. It is hashed at the next draw."""
         self.step: tuple[Any, ...] | None = None
-        self._key = hashlib.blake2b(key).digest()
-        self._count = 0
-        self._buffer = b""
+        self._seed, self._key, self._count, self._buffer = seed, b"", 0, b""
+
+    def state(self) -> tuple[Any, ...]:
+        """Return what `restore` needs to continue from here."""
+        return self.taken, self.step, self._seed, self._key, self._count, self._buffer
+
+    def restore(self, state: tuple[Any, ...]) -> None:
+        """Undo all draws since `state`."""
+        self.taken, self.step, self._seed, self._key, self._count, self._buffer = state
 
     def take(self, size: int) -> bytes:
         """Return random bytes."""
@@ -69,6 +77,7 @@ class Draws:
         if self.step is not None:
             self.reset(f"entry {_index}: {self.step}".encode())
         while len(self._buffer) < size:
+            self._key = self._key or hashlib.blake2b(self._seed).digest()
             block = self._count.to_bytes(8, "little")
             self._buffer += hashlib.blake2b(block, key=self._key).digest()
             self._count += 1
@@ -162,14 +171,14 @@ class Apart:
     def __enter__(self) -> None:
         """Set the current step aside."""
         global _index, _time_ns, _guarded
-        self._before = _index, _time_ns, _guarded, _in_step, vars(draws).copy()
+        self._before = _index, _time_ns, _guarded, _in_step, draws.state()
         _index, _time_ns, _guarded, draws.step = 0, 0, False, ("apart",)
 
     def __exit__(self, *_: object) -> None:
         """Continue the step."""
         global _index, _time_ns, _guarded, _in_step
         _index, _time_ns, _guarded, _in_step, state = self._before
-        vars(draws).update(state)
+        draws.restore(state)
 
 
 def install() -> None:
@@ -297,7 +306,7 @@ def _install_imports() -> None:
                 return load(spec)
         if _in_step and _version.current < _version.V2:
             return load(spec)
-        time_ns, step_draws = _time_ns, dict(vars(draws))
+        time_ns, step_draws = _time_ns, draws.state()
         _time_ns = 0
         draws.reset(f"import {spec.name}".encode())
         try:
@@ -305,7 +314,7 @@ def _install_imports() -> None:
                 return load(spec)
         finally:
             _time_ns = time_ns
-            vars(draws).update(step_draws)
+            draws.restore(step_draws)
 
     bootstrap._load_unlocked = load_apart  # noqa: SLF001
 

@@ -46,6 +46,12 @@ class Host(abc.ABC):
         self._draws = determinism.draws
         self.end = determinism.end
         self.passes_commands = any(hosted.with_command for hosted in classes.values())
+        self.plain_methods = {
+            (class_name, method): function
+            for class_name, hosted in classes.items()
+            for method, function in hosted.plain.items()
+        }
+        """These are called directly, on the object that `begin_step` returns."""
         self.outbox = Outbox()
         self.on_failure: Callable[[BaseException], object] = lambda _: None
         """Gets the exception of each timer or hook, after it was logged."""

@@ -7,7 +7,6 @@ RecordHost ─┬─ SweepHost ── TimerHost ─┬─ StoreHost
 from __future__ import annotations
 
 import functools
-from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import waits as _waits
@@ -54,12 +53,12 @@ class StoreHost(TimerHost, UpgradeHost):
     def begin_step(self, step: Step, /) -> Any:
         """Begin a step. Each call passes here, so the usual case calls no further method.
 
-        Return the bound method if it is plain and its object exists, and otherwise `None`.
+        Return the object that a client calls, if it exists.
         """
         call_budget.steps = 0
         if self._removed:
             self._finish_removals()
-        key, method = step[4], None
+        key, instance = step[4], None
         if key is not None:
             if self._is_ending or self._has_overdue_timers or self._hooked:
                 self._do_share_of(key)
@@ -69,13 +68,10 @@ class StoreHost(TimerHost, UpgradeHost):
                 _waits.current().step = step
             else:
                 instance, current[1].waits.step = current[1].instance, step
-            function = self._classes[key[0]].plain.get(step[3])
-            if function is not None and instance is not None:
-                method = MethodType(function, instance)
         # Random numbers depend on the step only, so that they don't change if another step of the
         # entry is skipped, or was executed by an earlier worker.
         self._draws.step = step
-        return method
+        return instance
 
     def _do_share_of(self, key: Key) -> None:
         self._end_pending_sessions(key)

@@ -22,7 +22,7 @@ impl Host<'_> {
         host.call_method1(intern!(py, "begin_transaction"), (keys,))?;
         let earlier_notes = Notes::count();
         let outcome = transaction::run(parts, |part| {
-            let step = self.begun(part, &mut super::LastNames::default());
+            let step = self.begun(part, &mut None)?.0;
             let is_read = host.call_method1(intern!(py, "begin_part"), (step,));
             let is_read = is_read.and_then(|it| it.is_truthy());
             notes::begin_part(
