@@ -3,7 +3,7 @@
 //! These records may differ between replicas, since workers finish at different times. So no
 //! decision about a call depends on them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
@@ -26,8 +26,8 @@ const STEP_BYTES: usize = 256;
 /// What this replica has asked of its worker.
 #[derive(Default)]
 pub(crate) struct HostedSteps {
-    /// The steps that the worker has not finished, by their number.
-    unfinished: BTreeMap<u64, Unfinished>,
+    /// The steps that the worker has not finished, in the order of their numbers.
+    unfinished: VecDeque<(u64, Unfinished)>,
     /// Approximate memory of these steps.
     bytes: usize,
     /// Bytes of the arguments of all steps so far.
@@ -113,7 +113,7 @@ impl HostedSteps {
         unfinished: Unfinished,
         step: HostedStep,
     ) -> HostedCall {
-        let last = self.unfinished.last_key_value();
+        let last = self.unfinished.back();
         debug_assert!(
             last.is_none_or(|(_, last)| last.step < unfinished.step),
             "steps stay in order"
@@ -124,7 +124,7 @@ impl HostedSteps {
         }
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
-        self.unfinished.insert(number, unfinished);
+        self.unfinished.push_back((number, unfinished));
         let wants_notes = at.is_recording();
         if wants_notes {
             at.recorder.add_step(at.state, at.index, number, &step);
@@ -151,7 +151,7 @@ impl HostedSteps {
 
     /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
     pub(super) fn event_rules(&mut self, number: u64) -> Option<Rules> {
-        self.unfinished.get(&number)?;
+        self.get(number)?;
         while self.event_rules.get(1).is_some_and(|(first, _)| *first <= number) {
             self.event_rules.pop_front();
         }
@@ -161,10 +161,11 @@ impl HostedSteps {
     /// Returns the result of a step; `None` if the number belongs to a read.
     pub(super) fn result(&mut self, progress: &StepProgress) -> Option<StepResult> {
         let number = progress.number();
-        let step = *self.unfinished.get(&number)?;
+        let position = self.position(number)?;
+        let (_, step) = *self.unfinished.get(position)?;
         // A step may end other calls before it ends itself.
         if progress.is_last() {
-            self.unfinished.remove(&number);
+            self.unfinished.remove(position);
             self.bytes -= step.bytes + STEP_BYTES;
         }
         Some(StepResult { step, progress: progress.clone() })
@@ -223,14 +224,26 @@ impl StepResult {
 
 /// The progress of the worker.
 impl HostedSteps {
+    fn position(&self, number: u64) -> Option<usize> {
+        // Only skipped steps end out of order.
+        if self.unfinished.front()?.0 == number {
+            return Some(0);
+        }
+        self.unfinished.binary_search_by_key(&number, |(number, _)| *number).ok()
+    }
+
+    fn get(&self, number: u64) -> Option<&Unfinished> {
+        self.unfinished.get(self.position(number)?).map(|(_, unfinished)| unfinished)
+    }
+
     /// Returns the number of the first unfinished step, and the last assigned number.
     pub(crate) fn numbers(&self) -> (Option<u64>, u64) {
-        (self.unfinished.first_key_value().map(|(number, _)| *number), self.last_number)
+        (self.unfinished.front().map(|(number, _)| *number), self.last_number)
     }
 
     /// Returns the entry of the unfinished step with that number.
     pub(crate) fn index_of(&self, number: u64) -> Option<u64> {
-        self.unfinished.get(&number).map(|step| step.index)
+        self.get(number).map(|step| step.index)
     }
 
     /// Returns how many steps the worker has not finished.
@@ -250,18 +263,18 @@ impl HostedSteps {
 
     /// Returns the id of the unfinished step with that number.
     pub(crate) fn id_of(&self, number: u64) -> Option<StepId> {
-        self.unfinished.get(&number).map(|unfinished| unfinished.id)
+        self.get(number).map(|unfinished| unfinished.id)
     }
 
     /// Returns which step of the cluster has that number in the worker, if it is unfinished.
     pub(crate) fn step_of(&self, number: u64) -> Option<u64> {
-        self.unfinished.get(&number).map(|unfinished| unfinished.step)
+        self.get(number).map(|unfinished| unfinished.step)
     }
 
     /// Returns the last entry up to which the worker has run all steps. `applied` is the last
     /// applied entry.
     pub(crate) fn finished(&self, applied: u64) -> u64 {
-        self.unfinished.first_key_value().map_or(applied, |(_, first)| first.index - 1)
+        self.unfinished.front().map_or(applied, |(_, first)| first.index - 1)
     }
 
     /// Whether this replica has run a call that the others skip.
@@ -286,7 +299,8 @@ impl HostedSteps {
         state: &'a State,
     ) -> impl Iterator<Item = &'a Unfinished> {
         let deferred = state.upgrade.iter().flat_map(|upgrade| &upgrade.deferred);
-        self.unfinished.values().chain(deferred.map(|(unfinished, ..)| unfinished))
+        let sent = self.unfinished.iter().map(|(_, unfinished)| unfinished);
+        sent.chain(deferred.map(|(unfinished, ..)| unfinished))
     }
 }
 

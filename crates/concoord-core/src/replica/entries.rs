@@ -67,6 +67,7 @@ impl Replica {
         self.snapshots.applied(commands.len(), data.len());
         self.base.machine.set_times(times);
         let (machine, mut effects) = self.machine_at(index);
+        effects.expected_calls = commands.len();
         // Timers that are due fire before the commands.
         machine.begin((index, term), &mut |effect| effects.handle(effect));
         // Apply the commands in order. `Machine` detects calls that have run before.
@@ -103,6 +104,7 @@ impl Replica {
             requests,
             actions,
             calls: Vec::new(),
+            expected_calls: 0,
             is_checkpoint: false,
         };
         (machine, effects)
@@ -204,6 +206,8 @@ struct EntryEffects<'a> {
     actions: &'a mut Actions,
     /// The calls that the worker has yet to get. It gets as many as possible at once.
     calls: Vec<HostedCall>,
+    /// Room for so many is taken with the first one. They are large, so growing would copy much.
+    expected_calls: usize,
     /// Whether the entry contains a checkpoint.
     is_checkpoint: bool,
 }
@@ -211,7 +215,10 @@ struct EntryEffects<'a> {
 impl EntryEffects<'_> {
     fn handle(&mut self, effect: Effect) {
         match effect {
-            Effect::Host(call) => self.calls.push(call),
+            Effect::Host(call) => {
+                self.calls.reserve_exact(std::mem::take(&mut self.expected_calls));
+                self.calls.push(call);
+            }
             Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
                 let (version, calls) = (self.version, vec![call]);
                 let apply = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
@@ -250,6 +257,8 @@ impl EntryEffects<'_> {
         if self.calls.is_empty() {
             return;
         }
+        // The journal keeps the list until the next checkpoint.
+        self.calls.shrink_to_fit();
         self.actions.push(Action::Worker(WorkerAction::Apply {
             index: self.index,
             time_ms: self.times.time_ms,

@@ -1,6 +1,7 @@
 //! Frames: the length and the checksum of each message.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
 
 /// Bytes of the header of a frame.
@@ -32,13 +33,41 @@ pub enum FrameError {
 pub fn write_frame<M: Serialize>(message: &M, to: &mut BytesMut) {
     let start = to.len();
     to.put_bytes(0, HEADER_BYTES);
-    postcard::to_io(message, (&mut *to).writer())
+    postcard::serialize_with_flavor(message, Appender(to))
         .expect("all message types can be encoded, and encoding into memory can't fail");
     let (header, body) = to.split_at_mut(start).1.split_at_mut(HEADER_BYTES);
     let length = u32::try_from(body.len()).expect("messages stay within the limits").to_le_bytes();
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&length), body).to_le_bytes();
     for (to, from) in header.iter_mut().zip(length.into_iter().chain(checksum)) {
         *to = from;
+    }
+}
+
+/// Lets postcard append to a buffer.
+struct Appender<'a>(&'a mut BytesMut);
+
+impl Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.extend_from_slice(&[byte]);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        // Most parts of a message are so short that a call of `memcpy` would dominate.
+        match *bytes {
+            [] => {}
+            [byte] => self.0.extend_from_slice(&[byte]),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
     }
 }
 
