@@ -57,7 +57,9 @@ function focusPage() {
   (location.hash === address("objects") ? $("#search") : heading)?.focus();
 }
 
-// "hashchange" comes later than the new address, so the old page would get the keys in between.
+// A page is still empty when the browser would restore the scroll position.
+history.scrollRestoration = "manual";
+// "popstate" fires at once. "hashchange" is queued, so keys typed before it would reach the old page.
 addEventListener("popstate", () => {
   takeTokenFromAddress();
   openPage();
