@@ -104,3 +104,14 @@ fn learner_that_is_cut_off_logs_its_lost_leader_and_no_lost_quorum() {
     }
     assert_eq!(count(&world, learner, "quorum"), 0, "{:?}", world.notes);
 }
+
+#[test]
+fn learner_that_restarts_while_cut_off_logs_the_silent_voters() {
+    let mut world = start(3, true);
+    let learner = add_learner(&mut world);
+    world.crash(learner, End::Killed);
+    (0..3).for_each(|voter| world.partition(voter, learner));
+    world.start(learner, vec![]);
+    world.run_for(10 * SECOND);
+    assert_eq!(count(&world, learner, "lost contact"), 3, "{:?}", world.notes);
+}

@@ -24,9 +24,9 @@ pub(super) enum Notice {
     NewLeader(Address, u64),
     QuorumLost(MissingVoters),
     QuorumRegained,
-    /// The leader has lost contact with that member, or a learner with that leader.
+    /// A watched member has stopped answering.
     ContactLost(Address),
-    /// That contact is back.
+    /// A watched member answers again.
     ContactRegained(Address),
     Joined(Address),
     /// A replica joined at the address of a removed member.
@@ -82,9 +82,9 @@ struct Situation {
     leader: Option<(Address, u64)>,
     /// The missing replicas, if there is no quorum.
     missing: Option<MissingVoters>,
-    /// Members with which it has contact. The leader watches all, and a learner its leader.
+    /// Watched members that answer. The leader watches all members; a learner watches its leader.
     heard: BTreeSet<Address>,
-    /// Watched members with which it has no contact.
+    /// Watched members that don't answer.
     silent: BTreeSet<Address>,
 }
 
@@ -152,7 +152,10 @@ fn situation(facts: Facts<'_>, last_leader: Option<&Address>) -> Situation {
     };
     // A learner takes no part in elections, so it can't tell whether the voters reach each other.
     if view.role(me) != Some(Role::Voter) {
-        situation.silent.extend(situation.missing.take().and(last_leader).cloned());
+        if let Some(missing) = situation.missing.take() {
+            // After a restart, any voter may be the leader.
+            situation.silent.extend(last_leader.map_or(missing.silent, |it| vec![it.clone()]));
+        }
         situation.heard.extend(situation.leader.iter().map(|(address, _)| address.clone()));
     }
     if facts.consensus.is_leader() {
