@@ -305,7 +305,7 @@ fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'st
     if is_version_1 {
         "Calls wait while the replicas migrate their objects."
     } else if plan.changes.migrated_classes(old, new).is_empty() {
-        "No object needs a migration."
+        "No object needs a migration. Calls wait only while the cluster switches to the new code."
     } else {
         "The replicas migrate their objects in the background. Calls wait only at the end."
     }
