@@ -23,6 +23,9 @@ use crate::format::entry::{StepId, Times};
 /// Approximate memory of a step in the worker, besides its arguments.
 const STEP_BYTES: usize = 256;
 
+/// The capacity that `unfinished` keeps when it becomes empty.
+const KEPT_CAPACITY: usize = 4096;
+
 /// What this replica has asked of its worker.
 #[derive(Default)]
 pub(crate) struct HostedSteps {
@@ -167,6 +170,9 @@ impl HostedSteps {
         if progress.is_last() {
             self.unfinished.remove(position);
             self.bytes -= step.bytes + STEP_BYTES;
+            if self.unfinished.is_empty() {
+                self.unfinished.shrink_to(KEPT_CAPACITY);
+            }
         }
         Some(StepResult { step, progress: progress.clone() })
     }

@@ -206,7 +206,7 @@ struct EntryEffects<'a> {
     actions: &'a mut Actions,
     /// The calls that the worker has yet to get. It gets as many as possible at once.
     calls: Vec<HostedCall>,
-    /// Room for so many is taken with the first one. They are large, so growing would copy much.
+    /// The capacity to reserve in `calls` at the first call. Calls are large, so growing is costly.
     expected_calls: usize,
     /// Whether the entry contains a checkpoint.
     is_checkpoint: bool,
