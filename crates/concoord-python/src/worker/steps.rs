@@ -30,8 +30,9 @@ type Ended<'py> = (u64, u64, Bound<'py, PyAny>, Bound<'py, PyAny>);
 /// The Python part of a worker: a `concoord._host.host.Host`.
 pub(super) struct Host<'py> {
     pub(super) object: Bound<'py, PyAny>,
-    /// Its method `begin_step`, and its attribute `plain_methods`. Each step needs them.
+    /// Its method `begin_step`, which each step calls.
     begin_step: Bound<'py, PyAny>,
+    /// The functions that need only their object and arguments, by class and name.
     plain_methods: Bound<'py, PyDict>,
     /// The default class, as long as the keys of the objects leave it out, as in version 1.
     unnamed_class: Option<String>,
@@ -140,7 +141,7 @@ impl<'py> Host<'py> {
         last: &'last mut Option<Callee<'a, 'py>>,
     ) -> PyResult<(Bound<'py, PyTuple>, &'last Callee<'a, 'py>)> {
         let (key, (id, method)) = (self.key_of(step), step.label());
-        last.take_if(|last| !last.is(key, method));
+        last.take_if(|last| !last.can_reuse_for(key, method));
         let callee = match last {
             Some(callee) => callee,
             None => last.insert(Callee::new(key, method, &self.plain_methods)?),

@@ -51,7 +51,7 @@ class Host(abc.ABC):
             for class_name, hosted in classes.items()
             for method, function in hosted.plain.items()
         }
-        """These are called directly, on the object that `begin_step` returns."""
+        """Methods to call directly on the object that `begin_step` returns. Version 1 has none."""
         self.outbox = Outbox()
         self.on_failure: Callable[[BaseException], object] = lambda _: None
         """Gets the exception of each timer or hook, after it was logged."""

@@ -1,5 +1,5 @@
-//! What a step calls, as Python objects. Calls of a busy object follow each other in an entry, and
-//! share these.
+//! What a step calls, as Python objects. Consecutive calls of the same method on the same object
+//! reuse them.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
@@ -34,12 +34,13 @@ impl<'a, 'py> Callee<'a, 'py> {
         Ok(Self { names, key: Some((class, name).into_pyobject(py)?), method, plain })
     }
 
-    pub(super) fn is(&self, key: Option<Key<'_>>, method: &str) -> bool {
+    pub(super) fn can_reuse_for(&self, key: Option<Key<'_>>, method: &str) -> bool {
         self.names.0.zip(key).is_some_and(|(own, key)| is_same(own, key)) && self.names.1 == method
     }
 }
 
-/// `==` calls `memcmp` also for an empty name, which takes very long with AVX-512.
+/// Compares two keys. Names are compared byte by byte, because `==` calls `memcmp` even for an empty
+/// name, which is slow with AVX-512.
 pub(super) fn is_same(one: Key<'_>, other: Key<'_>) -> bool {
     one.1.bytes().eq(other.1.bytes()) && one.0 == other.0
 }
