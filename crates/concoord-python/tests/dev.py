@@ -82,6 +82,8 @@ class Dev(Api):
         self.output = ""
         while "Ctrl-C" not in self.output:
             line = self.process.stdout.readline()
+            if not line:
+                self.process.communicate()
             assert line, self.log()
             self.output += line
         super().__init__(*re.search(r"(http://\S+)/#token=(\S+)", self.output).groups())

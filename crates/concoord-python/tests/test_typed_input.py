@@ -40,6 +40,7 @@ def run(*words, fails=False):
 
 
 @pytest.mark.parametrize("typed", ["lib/shop.py:Shop", "./shop.Shop", "shop.py.Shop"])
+@pytest.mark.default_ports
 def test_path_of_a_class_is_refused_with_its_name(typed):
     Path("lib").mkdir()
     for file in "shop.py", "lib/shop.py":

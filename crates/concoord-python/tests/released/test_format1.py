@@ -128,6 +128,7 @@ def test_default_class_may_be_built_in_or_hosted_by_now(replicas, class_name, re
             assert (type(restored).__name__, getattr(restored, read)()) == (class_name, [name])
 
 
+@pytest.mark.default_ports
 def test_damaged_backups_are_refused(replicas):
     whole = (OLD / "backup").read_bytes()
     assert b"archive.Archive" in subprocess.check_output(
@@ -143,6 +144,7 @@ def test_damaged_backups_are_refused(replicas):
         assert flaw in replicas.attempt(*RESTORE).stderr
 
 
+@pytest.mark.default_ports
 def test_restore_needs_trust_and_the_classes(replicas):
     assert "use --trust" in replicas.attempt(*RESTORE[:-1]).stderr
     assert "restore it, and export" in replicas.attempt("export", "--backup", "backup").stderr
