@@ -107,7 +107,7 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
             for size in (1000, 0, 3, 2)
         ]
         roomy, _, reader, _ = workers
-        lagging, unstored = workers[1], []
+        lagging, unstored, read = workers[1], [], []
         for entry in range(200):
             # Now and then, the wall clock jumps.
             times = {"clock_ms": entry, "time_ms": 10**12 + entry + entry // 25 * 15}
@@ -115,7 +115,7 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
             steps = [random_step(chance, roomy.number, now) for _ in range(count)]
             results = [repr((it.apply(*steps, **times), it.wake_at)) for it in workers]
             assert len(set(results)) == 1, f"entry {entry}: {steps}"
-            look(reader, chance.randrange(12))
+            read.append(look(reader, chance.randrange(12)))
             if chance.random() < 0.1:
                 changes = [it.checkpoint(is_stored=it is not lagging) for it in workers]
                 unstored.append((lagging.number, changes[1]))
@@ -137,7 +137,7 @@ def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None
                 lagging.send(frames.stored(number))
         seen = [[look(it, name) for name in range(12)] for it in workers]
         assert all(each == seen[0] for each in seen)
-        texts = {text.split()[0] for _, _, notes in seen[0] for text, _, _ in notes}
+        texts = {text.split()[0] for _, _, notes in read + seen[0] for text, _, _ in notes}
         assert texts == {"timer", "dated", "lost"}
         assert len(reader.store.read) > len(roomy.store.read)
 
