@@ -1,0 +1,147 @@
+"""Access control with real users, sudo, and several hosts."""
+
+from __future__ import annotations
+
+import base64
+import pickle
+from typing import TYPE_CHECKING
+
+import pytest
+from support import tutorial
+from support.machine import Machine
+
+from concoord._concoord import IS_PORTABLE
+from concoord.exception import AccessDeniedError
+from concoord.proxy.counter import Counter
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from support.cluster import Cluster
+
+FIRST, SECOND = tutorial.REPLICAS
+SUDO_FIRST, SUDO_JOIN = tutorial.NAME_SERVERS
+CODE = tutorial.COUNT + tutorial.RESET
+DOCTEST = "cat >/var/tmp/code.txt; {sudo} /opt/concoord/bin/python -m doctest /var/tmp/code.txt"
+
+
+@pytest.fixture
+def machine() -> Iterator[Machine]:
+    with Machine() as machine:
+        yield machine
+
+
+@pytest.mark.parametrize("home", ["true", "chmod 555 {0}", "mount --bind -o ro {0} {0}"])
+@pytest.mark.parametrize("commands", [(FIRST, SECOND, SUDO_JOIN), (SUDO_FIRST, SECOND)])
+def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
+    machine: Machine, home: str, commands: tuple[str, ...]
+) -> None:
+    machine.run("root", home.format("/home/ann"))
+    for command in commands:
+        machine.start("ann", command)
+    for sudo in ("", "sudo"):
+        machine.run("ann", DOCTEST.format(sudo=sudo), stdin=CODE)
+        machine.run("ann", f"{sudo} concoord call __concoordinit__")
+    assert "14001" in machine.run("ann", "dig -t txt counterdomain.com @127.0.0.1")
+
+
+@pytest.mark.parametrize("sudo", ["", "sudo"])
+def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
+    machine.start("ann", f"{sudo} {FIRST} --data-dir data --audit-log audit")
+    machine.run("ann", "concoord snapshot save backup")
+    for file in (".config/concoord/keys", "data/identity", "backup", "audit"):
+        assert "Permission denied" in machine.run("bob", f"cat /home/ann/{file}", code=1)
+    for command in ("call increment", "status", "snapshot save stolen"):
+        assert "concoord key client" in machine.run("bob", f"concoord {command}", code=8)
+    # This client does not check who owns the socket. Two zero bytes stand for no token.
+    raw = r"""if True:
+        import socket
+        replica = socket.socket(socket.AF_UNIX)
+        replica.connect("\0concoord/127.0.0.1:14000")
+        replica.send(bytes(2))
+        print(replica.recv(1000))"""
+    if not IS_PORTABLE:  # otherwise bob can't reach the socket
+        assert "the replica belongs to user ann" in machine.run("bob", "python", stdin=raw)
+    machine.run("bob", "concoord key show")
+    assert "concoord key client" in machine.run("bob", "concoord call increment", code=8)
+
+    token = machine.run("ann", "concoord key client bob --call '*'")
+    machine.run("bob", "umask 077; cat >token; concoord call increment --key token", stdin=token)
+    by_root = "concoord call getvalue --key /home/ann/.config/concoord/keys"
+    assert machine.run("root", by_root) == "1\n"
+
+
+def test_user_who_takes_the_name_of_the_socket_gets_no_data(machine: Machine) -> None:
+    thief = r"""if True:
+        import socket
+        listener = socket.create_server("\0concoord/127.0.0.1:14000", family=socket.AF_UNIX)
+        with open("stolen", "wb", buffering=0) as stolen:
+            print("listening", flush=True)
+            while True:
+                stolen.write(listener.accept()[0].recv(1000))"""
+    machine.start("bob", f"python -c '{thief}'", ready="listening")
+    machine.start("ann", FIRST)
+    machine.run("ann", "concoord call increment; sudo concoord call increment")
+    machine.run("root", "concoord call increment", code=8)
+    assert machine.run("bob", "cat stolen") == ""
+
+
+NETWORK = """
+ip link add switch up type bridge
+for n in 1 2 3; do
+    install -d -o ann /home/ann/host$n
+    ip netns add host$n
+    ip link add cable$n up master switch type veth peer name eth0 netns host$n
+    ip -n host$n addr add 10.0.0.$n/24 dev eth0
+    ip -n host$n link set eth0 up
+    ip -n host$n link set lo up
+done
+"""
+
+
+def test_packets_between_three_hosts_contain_no_data_and_no_secret(machine: Machine) -> None:
+    machine.run("root", NETWORK)
+    capture = "tcpdump -i switch -Z root --immediate-mode -U -B 65536 -w packets.pcap 2>&1"
+    machine.start("root", capture, ready="listening")
+    key = machine.run("ann", "concoord key show 2>/dev/null", host="host1")
+    token = machine.run("ann", "concoord key client webshop --call '*'", host="host1")
+    replica = "concoord replica -o concoord.object.map.Map -a 10.0.0."
+    machine.start("ann", f"{replica}1", host="host1")
+    machine.run("ann", "umask 077; cat >token", host="host3", stdin=token)
+    call = "concoord call -b 10.0.0.1 --key token"
+    machine.run("ann", f"{call} put '[1, \"IN-SNAPSHOT\"]'", host="host3")
+    for n in (2, 3):
+        machine.run("ann", "concoord key add", host=f"host{n}", stdin=key)
+        machine.start("ann", f"{replica}{n} -b 10.0.0.1", host=f"host{n}")
+    machine.run("ann", f"{call} put '[2, \"IN-THE-LOG\"]'", host="host3")
+    assert "IN-SNAPSHOT" in machine.run("ann", f"{call} get '[1]'", host="host3")
+    machine.run("ann", "concoord snapshot save backup -b 10.0.0.1", host="host2")
+    machine.run("ann", "concoord key rotate -b 10.0.0.1 --key .config/concoord/keys", host="host2")
+    new_key = machine.run("ann", "concoord key show", host="host3")
+    assert new_key != key
+    # Plain HTTP comes last. It shows that the capture works, and that it is complete.
+    get = "import urllib.request; urllib.request.urlopen('http://10.0.0.1:14000/metrics')"
+    assert "403" in machine.run("ann", "python", host="host2", stdin=get, code=1)
+    machine.run("root", "until grep -q 'GET /metrics' packets.pcap; do sleep 0.1; done")
+
+    packets = machine.path("/root/packets.pcap").read_bytes()
+    encoded = [text.strip().split("-", 3)[3].encode() for text in (key, new_key, token)]
+    decoded = [base64.urlsafe_b64decode(text + b"==")[-32:] for text in encoded]
+    for text in [b"IN-SNAPSHOT", b"IN-THE-LOG", b"webshop", b"map.Map", *encoded, *decoded]:
+        assert text not in packets
+
+
+def test_proxy_has_the_rights_of_its_token_and_does_not_reveal_it(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    cluster.start("concoord.object.counter.Counter")
+    cluster.run("key", "client", "web", "--call", "hits.*", "-o", "token", folder=tmp_path)
+    hits = Counter(f"{cluster.bootstrap}?key={tmp_path}/token", name="hits")
+    hits.increment()
+    with pytest.raises(AccessDeniedError, match="web has no right to `admin Counter/hits"):
+        hits.__concoordinit__()
+    assert hits.getvalue() == 1
+    secret = (tmp_path / "token").read_bytes().strip()[-40:]
+    assert secret not in pickle.dumps(hits) + f"{hits!r} {hits.session!r}".encode()
+    hits.close()

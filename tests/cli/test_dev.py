@@ -1,0 +1,189 @@
+"""`concoord dev`, the tutorial, and the monitoring files."""
+
+from __future__ import annotations
+
+import doctest
+import json
+import re
+import signal
+import subprocess
+import sys
+import threading
+import urllib.request
+from pathlib import Path
+
+import pytest
+from support.dev import CONCOORD, Dev
+from support.needs import require
+from support.pages import blocks
+from support.paths import ROOT
+from support.waiting import until
+
+import concoord
+from concoord.exception import RefusedError
+from concoord.proxy.jobs import Jobs
+
+TUTORIAL = "docs/tutorial.md"
+ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
+
+
+def processes_in(folder: Path) -> list[Path]:
+    return [cwd for cwd in Path("/proc").glob("[0-9]*/cwd") if cwd.resolve() == folder]
+
+
+def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
+    text = "".join(examples).replace(ADDRESSES, dev.bootstrap)
+    test = doctest.DocTestParser().get_doctest(text, {}, TUTORIAL, None, 0)
+    test.globs = variables
+    failed, attempted = doctest.DocTestRunner().run(test, clear_globs=False)
+    assert (failed, attempted > 0) == (0, True)
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.pages
+def test_tutorial_works_as_written(tmp_path: Path) -> None:
+    source, new_method = blocks(TUTORIAL, "python")
+    *before, failover, changed = blocks(TUTORIAL, "pycon")
+    file = tmp_path / "invoices.py"
+    file.write_text(source)
+    variables = {}
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        run_examples(before, dev, variables)
+        assert dev.ask("GET", "objects/Invoices")["state"] == "2 issued, 0 unsent"
+
+        threading.Timer(1, dev.ask, ["POST", f"members/{dev.leader()}/kill"]).start()
+        run_examples([failover], dev, variables)
+        assert "restarts in" in dev.log()
+        until(lambda: all(member["status"] for member in dev.ask("GET", "status")["members"]))
+
+        file.write_text(f"{source}\n    def mistake(")
+        until(lambda: "still run the old version" in dev.log())
+        file.write_text(f"{source}\n{new_method}".replace("del self", "print(7); del self"))
+        until(lambda: "now run the new version" in dev.log())
+        run_examples([changed], dev, variables)
+        variables["invoices"].mark_sent(3)
+        until(lambda: re.search(r"\[\d+].* 7\n", dev.log()))
+        concoord.close(variables["invoices"])
+        concoord.close(variables["lock"])
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.pages
+def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
+    with Dev(tmp_path) as dev:
+        for page in "schedule", "rate-limiter":
+            code = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
+            code = code.replace("127.0.0.1:14000", dev.bootstrap)
+            subprocess.run([sys.executable, "-c", code], check=True)
+        with Jobs(dev.bootstrap) as jobs:
+            assert jobs.start("task").status() == "ready"
+
+
+def write_class(file: Path, name: str, answer: object) -> None:
+    method = f"    @concoord.readonly\n    def answer(self):\n        return {answer}\n"
+    file.write_text(f"import concoord\nclass {name}:\n{method}")
+
+
+def run_upgrade(dev: Dev, *words: str) -> None:
+    """Run the command that `concoord dev` has printed. Its own upgrade may come first."""
+    printed = re.search(r"`concoord (upgrade.*) module.Class`", dev.output)[1].split()
+    command = [*CONCOORD, *printed, *words]
+    until(lambda: subprocess.run(command, cwd=dev.folder, check=False).returncode == 0)
+
+
+@pytest.mark.timeout(120)
+def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
+    write_class(tmp_path / "bank.py", "Account", 1)
+    write_class(tmp_path / "chat.py", "Room", 2)
+    with Dev(tmp_path, "Map", "bank.Account", "Schedule", "chat.Room", "bank.Account") as dev:
+        code = re.search(r"import concoord.*?\n\n", dev.output, re.DOTALL)[0]
+        assert re.findall(r"(\w+) = ", code) == ["map", "account", "schedule", "room"]
+        code += "assert (account.answer(), room.answer()) == (1, 2)"
+        subprocess.run([sys.executable, "-c", code], check=True, stdout=subprocess.DEVNULL)
+
+        write_class(tmp_path / "chat.py", "Room", "3 or id(self)")
+        until(lambda: dev.ask("POST", "call/Room/answer") == 3)
+        until(lambda: "chat.py" in dev.log().partition("concoord check found")[2])
+        write_class(tmp_path / "bank.py", "Account", 4)
+        until(lambda: dev.ask("POST", "call/Account/answer") == 4)
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("first", [[], ["bank.Account"]])
+def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: list[str]) -> None:
+    bank, chat = tmp_path / "bank.py", tmp_path / "chat.py"
+    write_class(bank, "Account", 1)
+    with Dev(tmp_path, *first) as dev:
+        write_class(chat, "Room", 1)
+        with pytest.raises(RefusedError, match=r"`concoord upgrade chat\.Room`"):
+            concoord.connect(dev.bootstrap, cls="chat.Room")
+        run_upgrade(dev, "bank.Account", "chat.Room")
+        write_class(chat, "Room", 2)
+        until(lambda: dev.ask("POST", "call/Room/answer") == 2)
+
+        write_class(chat, "Channel", 2)
+        until(lambda: "--rename chat.Room=" in dev.log())
+        run_upgrade(dev, "--rename", "chat.Room=chat.Channel")
+        run_upgrade(dev, "--remove", "bank.Account", "--delete-objects")
+        bank.unlink()
+        write_class(chat, "Channel", 3)
+        until(lambda: dev.ask("POST", "call/Channel/answer") == 3)
+
+        # A replica that restarts does not ask for the classes of the start.
+        dev.ask("POST", f"members/{dev.leader()}/kill")
+        until(lambda: "restarts in" in dev.log())
+
+        def are_all_ready() -> bool:
+            members = dev.ask("GET", "status")["members"]
+            return all(member["status"] and member["status"]["ready"] for member in members)
+
+        until(are_all_ready)
+        assert "bank" not in dev.log().partition("restarts in")[2]
+
+
+@pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
+def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
+    (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        dev.ask("POST", f"members/{dev.leader()}/pause")
+        assert len(processes_in(tmp_path)) == 7
+        dev.process.send_signal(end)
+        # A killed process can't delete its folder.
+        if end != signal.SIGKILL:
+            assert dev.process.wait() == 0
+            files = sorted(path.name for path in tmp_path.rglob("*"))
+            assert files == ["invoices.py", "log", "tmp"]
+        until(lambda: not processes_in(tmp_path))
+
+
+def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:
+    command = [*CONCOORD, "dev", "nothing.Nothing"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr.count("concoord: ")) == (4, 1)
+
+
+def test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured(tmp_path: Path) -> None:
+    require("promtool")
+    alerts, dashboard = (ROOT / "deploy/monitoring" / it for it in ("alerts.yml", "grafana.json"))
+    panels = json.loads(dashboard.read_text())["panels"]
+    queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
+    rules = [{"record": f"panel{n}", "expr": query} for n, query in enumerate(queries)]
+    (tmp_path / "rules").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
+    subprocess.run(["promtool", "check", "rules", alerts, tmp_path / "rules"], check=True)
+
+    (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
+    with Dev(tmp_path, "invoices.Invoices") as dev:
+        leader = dev.leader()
+        for method in ("issue", "issue", "invented"):
+            dev.ask("POST", f"call/Invoices/{method}", ["Ada", 1])
+        with urllib.request.urlopen(f"http://{leader}/metrics") as reply:
+            metrics = reply.read().decode()
+    used = set(re.findall(r"concoord_\w+", alerts.read_text() + dashboard.read_text()))
+    assert used <= set(re.findall(r"^\w+", metrics, re.MULTILINE))
+    assert '_count{class="invoices.Invoices",method="issue"} 2\n' in metrics
+    assert "invented" not in metrics
+    for name in ("apply", "turn", "disk_write"):
+        assert re.search(rf"concoord_{name}_duration_seconds_count [1-9]", metrics)
+    assert re.search("concoord_leader_changes_total [1-9]", metrics)
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
+    assert [name for name in re.findall(r"# TYPE (\w+)", metrics) if name not in reference] == []

@@ -1,0 +1,70 @@
+"""`concoord dev` and test clusters show what `concoord check` finds."""
+
+from __future__ import annotations
+
+import importlib.util
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+from support.dev import Dev
+from support.waiting import until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+SHOP = """\
+import os
+class Shop:
+    def pid(self): return os.getpid()
+"""
+FINDING = "shop.py:3: os.getpid differs between replicas\n    Get the value in the client"
+
+TESTS = """
+import pytest
+@pytest.mark.parametrize("round", range(2))
+def test_shop(concoord_cluster_of, capfd, round):
+    concoord_cluster_of("shop.Shop", size=1)
+    assert capfd.readouterr() == ("", "")
+"""
+
+
+def python(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    done = subprocess.run(
+        [sys.executable, *words], cwd=folder, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done
+    return done
+
+
+@pytest.mark.parametrize("options", [[], ["-n", "2"]], ids=["plain", "xdist"])
+def test_pytest_passes_and_shows_each_finding_once(tmp_path: Path, options: list[str]) -> None:
+    if options and not importlib.util.find_spec("xdist"):
+        pytest.skip("needs pytest-xdist")
+    (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "test_shop.py").write_text(TESTS)
+    output = python(tmp_path, "-m", "pytest", "-q", "-W", "error", *options).stdout
+    assert "concoord check found problems" in output
+    assert output.count(FINDING) == 1
+
+
+def test_cluster_outside_pytest_prints_findings_only_if_there_are_some(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(f"{SHOP}class Clean:\n    def f(self): pass\n")
+    program = (
+        "from concoord.testing import Cluster\n"
+        "with Cluster(1, 'shop.Clean'): pass\n"
+        "with Cluster(1, ['shop.Clean', 'shop.Shop']): pass\n"
+    )
+    errors = python(tmp_path, "-W", "error", "-c", program).stderr
+    assert errors.startswith(f"concoord check found problems:\n{FINDING}")
+    assert errors.count("\n") == 3
+
+
+def test_dev_shows_findings_at_the_start_and_after_a_reload(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(SHOP)
+    with Dev(tmp_path, "shop.Shop") as dev:
+        until(lambda: FINDING in dev.log())
+        (tmp_path / "shop.py").write_text(SHOP.replace("os.getpid()", "id(self)"))
+        until(lambda: "shop.py:3: id returns a memory address" in dev.log())
+        assert dev.log().count(FINDING) == 1

@@ -1,0 +1,122 @@
+"""Objects that are created with the arguments of the first proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import multiprocessing
+import pickle
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+import pytest
+import tencounter
+
+import concoord
+from concoord import aio
+from concoord.exception import ConcoordError, LimitError
+from concoord.proxy.barrier import Barrier
+from concoord.proxy.counter import Counter
+from concoord.proxy.semaphore import Semaphore
+from concoord.testing import Cluster
+
+if TYPE_CHECKING:
+    from support.cluster import Cluster as Replicas
+
+
+@pytest.fixture
+def replica(cluster: Replicas) -> Replicas:
+    cluster.start("tencounter.TenCounter")
+    return cluster
+
+
+def test_semaphore_is_created_with_its_limit_once(replica: Replicas) -> None:
+    semaphore = Semaphore(replica.bootstrap, name="jobs", value=2)
+    permits = [semaphore.acquire(blocking=False) for _ in range(3)]
+    assert permits == [True, True, False]
+    words = 'Semaphore "jobs" was made with value=2, not 5'
+    with pytest.raises(LimitError, match=words):
+        Semaphore(replica.bootstrap, name="jobs", value=5)
+    with pytest.raises(LimitError, match=words):
+        Semaphore(session=semaphore.session, name="jobs", count=5)
+    as_it_is = Semaphore(session=semaphore.session, name="jobs")
+    assert as_it_is.getvalue() == 0
+    semaphore.close()
+
+
+def test_any_of_three_programs_can_create_the_barrier(replica: Replicas) -> None:
+    met: list[int] = []
+
+    def program() -> None:
+        with Barrier(replica.bootstrap, name="start", parties=3) as barrier:
+            met.append(barrier.wait(timeout=20))
+
+    programs = [threading.Thread(target=program) for _ in range(3)]
+    for each in programs:
+        each.start()
+    for each in programs:
+        each.join()
+    assert sorted(met) == [0, 1, 2]
+
+
+def test_first_proxy_sets_the_initial_state(replica: Replicas) -> None:
+    with Counter(replica.bootstrap, name="c", value=7) as counter:
+        counter.increment()
+        assert Counter(session=counter.session, name="c", value=7).getvalue() == 8
+    proxy_class = concoord.proxy_for(tencounter.TenCounter)
+    with proxy_class(replica.bootstrap, name="t", value=5) as ten:
+        assert ten.getvalue() == 5
+
+
+def test_unknown_argument_is_refused_at_once() -> None:
+    with pytest.raises(TypeError, match="unexpected keyword argument 'permits'"):
+        Semaphore("127.0.0.1:1", permits=2)
+    with pytest.raises(TypeError, match="unexpected keyword argument 'permits'"):
+        aio.Semaphore("127.0.0.1:1", permits=2)
+
+
+def test_asyncio_proxy_creates_the_object_before_the_first_call(replica: Replicas) -> None:
+    async def work() -> None:
+        semaphore = aio.Semaphore(replica.bootstrap, name="a", value=2)
+        tasks = [semaphore.acquire(blocking=False) for _ in range(3)]
+        assert sorted(await asyncio.gather(*tasks)) == [False, True, True]
+        other = aio.Semaphore(session=semaphore, name="a", value=3)
+        for _ in range(2):
+            with pytest.raises(LimitError):
+                await other.acquire()
+        await semaphore.close()
+
+    asyncio.run(work())
+
+
+def test_proxy_works_after_its_object_got_another_limit(replica: Replicas) -> None:
+    semaphore = Semaphore(replica.bootstrap, name="resized", value=1)
+    semaphore.acquire()
+    semaphore.__concoordinit__(value=5)
+    with pytest.raises(LimitError):
+        Semaphore(replica.bootstrap, name="resized", value=1)
+    copy = pickle.loads(pickle.dumps(semaphore))
+    assert copy.getvalue() == 5
+    fork = multiprocessing.get_context("fork")
+    child = fork.Process(target=lambda: sys.exit(semaphore.getvalue()))
+    child.start()
+    child.join()
+    assert child.exitcode == 5
+    copy.close()
+    semaphore.close()
+
+
+def test_object_has_its_limit_again_after_a_restart_without_state() -> None:
+    with Cluster(1) as cluster:
+        semaphore = Semaphore(cluster.address, name="jobs", value=3)
+        cluster.restart()
+        # A copy has a new client. The old one stays with its cluster.
+        copy = pickle.loads(pickle.dumps(semaphore))
+        assert copy.getvalue() == 3
+        with contextlib.suppress(ConcoordError):
+            semaphore.getvalue()  # may report the end of the session first
+        with pytest.raises(ConcoordError, match="belongs to another cluster"):
+            semaphore.getvalue()
+        copy.close()
+        semaphore.close()

@@ -1,0 +1,90 @@
+"""Fixtures for all tests."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+import pytest
+from hypothesis import settings
+from support import needs
+from support.cluster import Cluster
+from support.dev import Dev
+from support.frames import WorkerProcess
+from support.ledger_site import Site
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+# No deadline, because the duration of an example depends mostly on the machine.
+settings.register_profile("concoord", deadline=None)
+settings.load_profile("concoord")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Group the tests that one process of pytest-xdist runs one after the other.
+
+    Usually a file is a group. All tests that use the default ports of 127.0.0.1, as `concoord dev`
+    does, share one group. Otherwise a replica could take the port of another test's killed replica.
+    """
+    for item in items:
+        shares_ports = item.get_closest_marker("default_ports") or (
+            getattr(item.module, "Dev", None) is Dev
+        )
+        item.add_marker(pytest.mark.xdist_group("ports" if shares_ports else item.path.stem))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Add the skipped tests to the list of `scripts/test`."""
+    if path := os.environ.get(needs.SKIPPED_VARIABLE):
+        with open(path, "a") as skipped:
+            for report in terminalreporter.stats.get("skipped", []):
+                reason = report.longrepr[2].removeprefix("Skipped: ")
+                test = report.nodeid.removeprefix("tests/").partition("@")[0]
+                print(reason, test, sep="\t", file=skipped)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def first_in_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A folder at the start of the PATH."""
+    folder = tmp_path_factory.mktemp("programs")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(folder), prepend=os.pathsep)
+        yield folder
+
+
+@pytest.fixture(autouse=True)
+def _hidden_programs(first_in_path: Path) -> None:
+    needs.hide_programs(first_in_path)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Use neither the key file of the user nor that of another process of pytest-xdist."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        yield
+
+
+@pytest.fixture
+def worker() -> Iterator[WorkerProcess]:
+    """A worker that hosts a TenCounter."""
+    with WorkerProcess() as worker:
+        yield worker
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Start replicas as processes, and kill them after the test."""
+    with Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """Start durable replicas whose class the test changes, and kill them after it."""
+    site = Site(tmp_path)
+    yield site
+    site.kill()

@@ -1,0 +1,56 @@
+"""The scripts that a release needs. Nothing here reaches a registry."""
+
+import json
+import runpy
+import subprocess
+import time
+
+import pytest
+from support.paths import ROOT
+
+
+def test_notices_have_each_text_once_with_its_crates(tmp_path):
+    def crate(name, licence, files):
+        for path, text in files.items():
+            (tmp_path / name / path).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name / path).write_text(text)
+        manifest = tmp_path / name / "Cargo.toml"
+        return {"name": name, "version": "1.0.0", "license": licence, "manifest_path": manifest}
+
+    notices = runpy.run_path(str(ROOT / "scripts/notices.py"))["notices"]
+    text = notices(
+        [
+            crate("a", "MIT", {"LICENSE-MIT": "shared", "c/COPYING": "bundled", "lib.rs": "code"}),
+            crate("b", "MIT", {"license.txt": "shared\n"}),
+            crate("c", "Apache-2.0/MIT", {}),
+        ]
+    )
+    assert "a 1.0.0 (MIT)\nb 1.0.0 (MIT)\n\nshared\n" in text
+    assert "a 1.0.0 (MIT)\n\nbundled\n" in text
+    assert "c 1.0.0 (Apache-2.0/MIT)\n" in text
+    assert "code" not in text
+    with pytest.raises(SystemExit, match="d has no text for its licence, MIT"):
+        notices([crate("d", "MIT", {})])
+
+
+def test_publishing_skips_what_exists_and_waits_at_the_limit(monkeypatch):
+    def crate(name, *needs, publish=None):
+        dependencies = [{"name": each, "req": "^2"} for each in needs]
+        return {"name": name, "publish": publish, "dependencies": dependencies}
+
+    crates = [crate("c", "b"), crate("b", "a", "serde"), crate("a"), crate("t", "c", publish=[])]
+    errors = ["a@2.0.0 already exists on crates.io", "(status 429 Too Many Requests)", "", "denied"]
+    steps = []
+
+    def run(command, **_):
+        if command[1] == "metadata":
+            return subprocess.CompletedProcess(command, 0, json.dumps({"packages": crates}), "")
+        steps.append(command[command.index("--package") + 1])
+        error = errors.pop(0)
+        return subprocess.CompletedProcess(command, 101 if error else 0, "", error)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(time, "sleep", steps.append)
+    with pytest.raises(SystemExit, match="denied"):
+        runpy.run_path(str(ROOT / "scripts/publish_crates.py"), run_name="__main__")
+    assert steps == ["a", "b", 600, "b", "c"]

@@ -1,0 +1,38 @@
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import tutorial
+
+
+def own_network() -> list[str]:
+    """Return the words before a command that give it a separate network, if that is possible."""
+    options = [] if os.geteuid() == 0 else ["--map-root-user"]
+    command = ["unshare", *options, "--net"]
+    try:
+        result = subprocess.run([*command, "true"], capture_output=True, check=False)
+    except FileNotFoundError:
+        return []
+    return command if result.returncode == 0 else []
+
+
+def is_free(port: int) -> bool:
+    with socket.socket() as taker:
+        return taker.connect_ex(("127.0.0.1", port)) != 0
+
+
+@pytest.mark.default_ports
+@pytest.mark.pages
+def test_commands_and_code_of_the_tutorial_work() -> None:
+    network = own_network()
+    if not network and not all(map(is_free, tutorial.PORTS)):
+        pytest.skip(
+            "the tutorial's ports are in use, and there is no permission to create a network"
+        )
+    script = Path(tutorial.__file__)
+    subprocess.run([*network, sys.executable, script], check=True)

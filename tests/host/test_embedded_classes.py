@@ -1,0 +1,33 @@
+"""The commands and the gateway with a class that a Rust program has registered."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+from support.paths import CART
+from test_classes import SCHEDULE, Classes
+
+
+@pytest.fixture
+def site(tmp_path):
+    site = Classes(tmp_path)
+    yield site
+    site.kill()
+
+
+def test_embedded_class_is_removed_added_and_called_without_python(site: Classes) -> None:
+    for number in (0, 1):
+        command = [CART, site.address(number), site.address(0, 1), site.folder / str(number)]
+        site.processes[number] = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    assert all(process.stdout.readline() for process in site.processes.values())
+    upgrade = ("upgrade", "--python", "/no/python")
+    assert site.json("classes")["classes"][0]["kind"] == "embedded"
+    assert not site.json(*upgrade, "Cart")["upgraded"]
+    site.run(*upgrade, "--remove", "Cart", "--delete-objects")
+    assert site.json("classes")["registered"] == ["shop.Cart"]
+    assert site.json(*upgrade, "Cart")["added"] == ["shop.Cart"]
+    with site.gateway("--call", "*") as api:
+        assert api.ask("POST", "call/Cart/add?name=ann", {"item": "plum", "count": 2}) == 2
+    site.run("upgrade", "Schedule")
+    assert site.own_classes() == {SCHEDULE: 0, "shop.Cart": 1}

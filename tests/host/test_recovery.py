@@ -1,0 +1,73 @@
+"""Fencing tokens after a loss of state, and states that can't be saved."""
+
+from __future__ import annotations
+
+import subprocess
+import urllib.request
+from typing import TYPE_CHECKING
+
+import faulty
+from support.cluster import Cluster
+from support.dev import CONCOORD
+from support.waiting import until
+
+import concoord
+import concoord.testing
+from concoord.proxy.lock import Lock
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+COUNTER = "concoord.object.counter.Counter"
+
+
+def tokens(address: str) -> list[int]:
+    lock = Lock(address, name="pay")
+    issued = []
+    for _ in range(5):
+        with lock as token:
+            issued.append(token)
+    concoord.close(lock)
+    return issued
+
+
+def test_tokens_grow_with_each_restore_of_the_same_backup(tmp_path: Path) -> None:
+    with Cluster() as old:
+        old.start(COUNTER)
+        saved = old.run("snapshot", "save", "backup", "-b", old.bootstrap, folder=tmp_path)
+        assert saved.returncode == 0, saved.stderr
+        issued = tokens(old.bootstrap)
+    for _ in range(2):
+        with Cluster() as new:
+            new.restore(tmp_path / "backup", COUNTER, tmp_path)
+            issued += tokens(new.bootstrap)
+    assert issued == sorted(set(issued))
+    assert issued[-1] < 2**53
+
+
+def test_state_that_cannot_be_saved_is_reported_and_delays_a_join(tmp_path: Path) -> None:
+    def metric() -> str:
+        with urllib.request.urlopen(f"http://{leader.address}/metrics") as answer:
+            lines = answer.read().decode().splitlines()
+        return next(line for line in lines if line.startswith("concoord_snapshot_failing"))
+
+    def status() -> str:
+        return subprocess.check_output([*CONCOORD, "status", "-b", leader.address], text=True)
+
+    with (
+        concoord.testing.Cluster(2, faulty.Unsavable, timeout=60) as cluster,
+        concoord.proxy_for(faulty.Unsavable)(cluster.address) as proxy,
+    ):
+        leader, joiner = cluster.replicas
+        joiner.stop()
+        proxy.store_lambda()
+        joiner._launch()
+        until(lambda: metric() == "concoord_snapshot_failing 1")
+        assert "the state can't be saved" in status()
+        until(lambda: leader.log.count("the state can't be saved") >= 2)
+        assert leader.log.count("the state can't be saved") < 8
+
+        proxy.repair()
+        joiner._await_serving()
+        until(lambda: metric() == "concoord_snapshot_failing 0")
+        assert "can't be saved" not in status()

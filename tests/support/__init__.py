@@ -1,0 +1,1 @@
+"""What tests share: clusters, workers, gateways, outside servers, and a browser."""
