@@ -7,7 +7,6 @@ import itertools
 import json
 import os
 import re
-import signal
 import sys
 import time
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from hoard import Hoard
-from released.replicas import THIS_BUILD, Replicas, request
+from support.cluster import DURABLE, NEVER_ALONE, THIS_BUILD, Cluster
 from support.dev import Api
 from support.paths import CLASSES
 
@@ -34,33 +33,26 @@ BLOB = bytes(50_000)
 HoardProxy = concoord.proxy_for(Hoard)
 
 
-class Limited(Replicas):
+class Limited(Cluster):
     """Replicas that host `Hoard`, and a session of a client."""
 
-    def begin(self, count: int, *options: str, program: tuple[str, ...] = THIS_BUILD) -> None:
-        self.boot = ",".join(self.addresses[:count])
-        self.start(range(count), program, "-ohoard.Hoard", *options)
+    def begin(self, count: int, *options: str) -> None:
+        del self.addresses[count:]
+        self.serve(range(count), "-ohoard.Hoard", *options)
         self.connect()
 
     def connect(self) -> None:
-        self.session = self.enter_context(contextlib.closing(concoord.Session(self.boot)))
+        self.session = self.enter_context(contextlib.closing(concoord.Session(self.bootstrap)))
 
-    def restart(self, *options: str, program: tuple[str, ...] = THIS_BUILD) -> None:
-        numbers = list(self.processes)
-        for n in numbers:
-            self.stop(n, signal.SIGKILL)
-        self.start(numbers, program, *options)
+    def restart(self, *options: str) -> None:
+        super().restart(*options)
         self.connect()
 
     def quota(self, *options: str) -> dict[str, Any]:
-        return json.loads(self.run("quota", "--json", "-b", self.boot, *options))
+        return json.loads(self.output("quota", "--json", "-b", self.bootstrap, *options))
 
     def hoard(self, name: object) -> Any:
         return HoardProxy(session=self.session, name=str(name))
-
-    def metrics(self, n: int) -> dict[str, str]:
-        lines = request(self.addresses[n], "GET", "/metrics").splitlines()
-        return dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
 
     def store_bytes(self) -> int:
         files = [*(self.folder / "0").glob("store-*"), *(self.folder / "0").glob("store-*/*")]
@@ -70,10 +62,10 @@ class Limited(Replicas):
 
 @pytest.fixture
 def replicas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Limited]:
-    monkeypatch.setenv("PYTHONPATH", str(CLASSES), prepend=os.pathsep)
-    with Limited(tmp_path) as replicas:
-        monkeypatch.setenv("CONCOORD_KEY_FILE", str(replicas.key_file))
-        replicas.run("key", "show")
+    with Limited(tmp_path, DURABLE, NEVER_ALONE, size=3) as replicas:
+        replicas.environment["PYTHONPATH"] = str(CLASSES)
+        monkeypatch.setenv("CONCOORD_KEY_FILE", str(replicas.folder / "key"))
+        replicas.output("key", "show")
         yield replicas
 
 
@@ -119,18 +111,18 @@ def test_full_cluster_refuses_additions_and_serves_everything_else(replicas: Lim
         replicas.until(lambda: "short-lived" not in values)
 
     assert replicas.status()["quotas"]["refusing"] != "nothing"
-    line = replicas.run("status", "-b", replicas.boot).splitlines()[2]
+    line = replicas.ask("status").splitlines()[2]
     assert re.match(r"OVER QUOTA  stored \d\.\d MiB of 4\.0 MiB, memory ", line)
     metrics = replicas.metrics(0)
-    assert metrics['concoord_quota_bytes{quota="stored"}'] == str(4 * MIB)
-    assert int(metrics['concoord_quota_used_bytes{quota="stored"}']) > 4 * MIB
-    assert int(metrics["concoord_quota_refusing"]) > 0
-    assert int(metrics["concoord_store_records"]) > count
-    refused = replicas.attempt("call", "put", "[1, 2]", "--class", "Map", "-b", replicas.boot)
+    assert metrics['concoord_quota_bytes{quota="stored"}'] == 4 * MIB
+    assert metrics['concoord_quota_used_bytes{quota="stored"}'] > 4 * MIB
+    assert metrics["concoord_quota_refusing"] > 0
+    assert metrics["concoord_store_records"] > count
+    refused = replicas.run("call", "put", "[1, 2]", "--class", "Map", "-b", replicas.bootstrap)
     assert (refused.returncode, "QuotaError" in refused.stderr) == (8, True)
 
     # A refused request keeps its idempotency key.
-    token = replicas.run("key", "client", "web", "--call", "*").strip()
+    token = replicas.output("key", "client", "web", "--call", "*").strip()
     gateway = Api(f"http://{replicas.gateway()}", token)
     assert gateway.ask("POST", "call/Queue/put", ["job"], Idempotency_Key="k") == "507 full"
     values.clear()
@@ -150,7 +142,7 @@ def test_hosted_objects_are_not_created_and_then_not_written(replicas: Limited) 
     assert not works(lambda: HoardProxy(session=replicas.session, name="new", items=[1]).count())
     assert HoardProxy(session=replicas.session, name="0", items=[1, 2]).count() == 1
     assert replicas.hoard("new").count() == 0
-    assert '"new"' not in replicas.run("objects", "--json", "-b", replicas.boot)
+    assert '"new"' not in replicas.ask("objects", "--json")
 
     count, _ = fill(lambda number: replicas.hoard(number % 20).add(BLOB))
     assert count >= 3
@@ -160,7 +152,7 @@ def test_hosted_objects_are_not_created_and_then_not_written(replicas: Limited) 
 
     for name in range(10):
         replicas.hoard(name).__concoordinit__()
-        replicas.run("objects", "remove", "Hoard", str(10 + name), "-b", replicas.boot)
+        replicas.ask("objects", "remove", "Hoard", str(10 + name))
     replicas.until(lambda: works(lambda: replicas.hoard("new").add(1)))
     replicas.compare()
 
@@ -193,8 +185,7 @@ def test_replica_without_a_data_folder_does_not_push_a_cluster_over_its_quota(re
     for name in range(60):
         replicas.hoard(name).add(BLOB)
     replicas.until(lambda: replicas.quota()["stored"]["used"] > 2 * MIB)
-    host, port = replicas.addresses[1].split(":")
-    joined = replicas.attempt("replica", "-a", host, "-p", port, "-b", replicas.boot)
+    joined = replicas.run("replica", "-a", replicas.host, "-b", replicas.bootstrap)
     assert joined.returncode
     assert "start the replica with -w" in joined.stderr
     replicas.hoard("new").add(1)
@@ -203,9 +194,9 @@ def test_replica_without_a_data_folder_does_not_push_a_cluster_over_its_quota(re
 def test_overwriting_is_not_refused_because_an_idle_object_is_large(replicas: Limited) -> None:
     replicas.begin(1, "--memory-quota", "40MiB")
     replicas.hoard("large").add(bytes(2 * MIB))
-    replicas.run("snapshot", "save", "first", "-b", replicas.boot)
+    replicas.ask("snapshot", "save", "first")
     replicas.hoard("small").add(1)
-    replicas.run("snapshot", "save", "second", "-b", replicas.boot)
+    replicas.ask("snapshot", "save", "second")
     for _ in range(20):
         replicas.hoard("small").ignore(bytes(3 * MIB))
 
@@ -242,9 +233,9 @@ def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: L
     values = Map(session=replicas.session)
     count, _ = fill(lambda number: values.put(number, BLOB))
     leader = replicas.addresses.index(replicas.status()["leader"])
-    replicas.stop(leader, signal.SIGKILL)
+    replicas.kill(leader)
     assert not any(works(lambda: values.put(-1, 0)) for _ in range(100))
-    replicas.start([leader], THIS_BUILD)
+    replicas.serve([leader])
     replicas.compare()
 
     replicas.restart("--quota", "1GiB")
@@ -272,7 +263,7 @@ def test_full_cluster_without_calls_writes_nothing(replicas: Limited) -> None:
         return replicas.metrics(0)["concoord_committed_index"] == before
 
     replicas.until(is_quiet)
-    assert replicas.metrics(0)["concoord_quota_refusing"] != "0"
+    assert replicas.metrics(0)["concoord_quota_refusing"] != 0
 
 
 def test_space_of_deleted_data_is_used_again(replicas: Limited) -> None:
@@ -302,10 +293,10 @@ def test_operator_changes_quotas(replicas: Limited) -> None:
     for rights, code in ((["--call", "*", "--admin", "Map/*"], 8), (["--admin", "*"], 0)):
         token = replicas.folder / f"token-{code}"
         token.touch(0o600)
-        token.write_text(replicas.run("key", "client", "web", *rights))
-        command = ["quota", "-b", replicas.boot, "--key", str(token)]
-        assert re.search(r"stored +\S+ MiB +1\.0 MiB +\d{3}\n", replicas.run(*command))
-        done = replicas.attempt(*command, "--quota", "1GiB")
+        token.write_text(replicas.output("key", "client", "web", *rights))
+        command = ["quota", "-b", replicas.bootstrap, "--key", str(token)]
+        assert re.search(r"stored +\S+ MiB +1\.0 MiB +\d{3}\n", replicas.output(*command))
+        done = replicas.run(*command, "--quota", "1GiB")
         assert done.returncode == code, done.stderr
         assert works(lambda: values.put(-1, 0)) == (code == 0)
         assert ("admin *" in done.stderr) == (code == 8)
@@ -313,7 +304,7 @@ def test_operator_changes_quotas(replicas: Limited) -> None:
     assert (after["stored"]["quota"], after["refusing"]) == (1 << 30, "nothing")
     assert after["memory"]["quota"] == before["memory"]["quota"]
     replicas.until(lambda: re.search(r'"event":"quota".*"--quota 1073741824"', replicas.log(0)))
-    assert replicas.attempt("quota", "-b", replicas.boot, "--quota", "0").returncode == 2
+    assert replicas.run("quota", "-b", replicas.bootstrap, "--quota", "0").returncode == 2
 
     replicas.quota("--memory-quota", "100kB")
     assert "memory quota" in fill(lambda _: values.put(-1, 0), 10_000)[1]
@@ -322,16 +313,17 @@ def test_operator_changes_quotas(replicas: Limited) -> None:
 def test_restored_cluster_gets_quotas_of_its_own(replicas: Limited) -> None:
     replicas.begin(1, "--quota", "1MiB")
     count, _ = fill(lambda number: Map(session=replicas.session).put(number, BLOB))
-    replicas.run("snapshot", "save", "backup", "-b", replicas.boot)
-    replicas.boot = replicas.addresses[1]
-    restore = ["snapshot", "restore", "backup", "--memory-quota", "1GiB"]
-    replicas.line_of(replicas.launch(1, *THIS_BUILD, *restore))
+    replicas.ask("snapshot", "save", "backup")
+    replicas.session.close()
+    replicas.kill(0)
+    (replicas.folder / "0").rename(replicas.folder / "former")
+    replicas.line_of(replicas.launch(0, "snapshot", "restore", "backup", "--memory-quota", "1GiB"))
     quotas = replicas.until(
-        lambda: replicas.metrics(1).get("concoord_store_records") and replicas.quota()
+        lambda: replicas.metrics(0).get("concoord_store_records") and replicas.quota()
     )
     assert quotas["stored"]["quota"] > 1.4 * quotas["stored"]["used"] > 1.4 * MIB
     assert quotas["memory"]["quota"] == 1 << 30
-    with Map(replicas.boot) as values:
+    with Map(replicas.bootstrap) as values:
         values.put(-1, BLOB)
         assert len(values) == count + 1
 
@@ -359,21 +351,14 @@ WRITERS: dict[str, Callable[[Limited, int], object]] = {
 def test_endless_writer_is_refused_under_a_cap_of_one_gibibyte(
     replicas: Limited, writer: str, *, is_durable: bool
 ) -> None:
-    def start_in_memory(n: int) -> None:
-        host, port = replicas.addresses[n].split(":")
-        options = ["-ohoard.Hoard", "-a", host, "-p", port, "-b", replicas.boot]
-        replicas.processes[n] = replicas.spawn(str(n), *CAPPED, "replica", *options)
-
+    replicas.program = CAPPED
     if is_durable:
         # Small hosted objects only take disk space, and a test must not fill half of that.
         disk = ["--quota", "1200MiB"] if writer == "small objects" else []
-        replicas.begin(3, *disk, program=CAPPED)
+        replicas.begin(3, *disk)
     else:
-        for n in range(3):
-            start_in_memory(n)
-        for process in replicas.processes.values():
-            replicas.line_of(process)
-        replicas.connect()
+        replicas.options = ()
+        replicas.begin(3)
     assert replicas.quota()["memory"]["quota"] == (1 << 30) // 3
     Counter(session=replicas.session).increment()
 
@@ -383,16 +368,15 @@ def test_endless_writer_is_refused_under_a_cap_of_one_gibibyte(
         if refused == 200:
             break
     replicas.compare()
-    statuses = [Path(f"/proc/{it.pid}/status").read_text() for it in replicas.processes.values()]
+    statuses = [Path(f"/proc/{it.pid}/status").read_text() for it in replicas.replicas]
     peak = max(int(re.search(r"VmHWM:\s*(\d+)", it)[1]) >> 10 for it in statuses)
     sys.stdout.write(f"\n{writer}: {number - 199} calls, peak {peak} MiB, {replicas.quota()}")
 
     if is_durable:
-        replicas.restart(program=CAPPED)
+        replicas.restart()
     else:
-        replicas.stop(0, signal.SIGKILL)
-        start_in_memory(0)
-        replicas.line_of(replicas.processes[0])
+        replicas.kill(0)
+        replicas.serve([0], "-ohoard.Hoard")
     # The leader may have estimated a large object as somewhat larger than it is.
     fill(
         lambda n: WRITERS[writer](replicas, number + n),
@@ -402,6 +386,6 @@ def test_endless_writer_is_refused_under_a_cap_of_one_gibibyte(
         assert Counter(session=replicas.session).increment_and_get() == 2
     assert (replicas.hoard(0).count() > 0) == ("object" in writer)
     replicas.compare()
-    assert all(process.poll() is None for process in replicas.processes.values())
+    assert all(process.poll() is None for process in replicas.replicas)
     for n in range(3):
         assert not re.search("MemoryError|can't be saved|allocation", replicas.log(n))

@@ -1,10 +1,10 @@
 """Finds the names that programs and scripts can use, and those of a release that have gone.
 
-    python public_names.py > names.txt
+    PYTHONPATH=tests:tests/classes python -m released.public_names > names.txt
 
-writes the list of the release that is installed in this Python, which needs the extra `tooz`. The
-list has a section for each area, and a line `NAME: FACT FACT ...` for each name. A later release
-must keep each name with its facts, and may add others.
+writes the list of the release that is installed in this Python, which needs pytest and the extra
+`tooz`. The list has a section for each area, and a line `NAME: FACT FACT ...` for each name. A
+later release must keep each name with its facts, and may add others.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import collections
 import importlib
 import inspect
 import json
+import os
 import pkgutil
 import re
 import subprocess
@@ -22,7 +23,9 @@ from inspect import Parameter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from replicas import CLASSES, THIS_BUILD, Replicas, request
+from released.readings import HOSTED
+from support.cluster import THIS_BUILD, Cluster, request
+from support.servers import reserved_port
 
 import concoord
 
@@ -262,16 +265,18 @@ def command_names() -> Names:
     return dict(names)
 
 
-def served_names(replicas: Replicas) -> dict[str, Names]:
+def served_names(replicas: Cluster) -> dict[str, Names]:
     """Start a replica and a gateway, and return the areas that need them."""
-    boot = replicas.boot = replicas.addresses[0]
+    # The recorded commands name this host.
+    boot, free = (f"127.0.0.1:{replicas.enter_context(reserved_port())}" for _ in range(2))
+    replicas.addresses.append(boot)
     (replicas.folder / "impure.py").write_text(IMPURE)
-    replicas.line_of(replicas.launch(0, *THIS_BUILD, "replica", *CLASSES[1:]))
+    replicas.serve([0], "--data-dir=0", *HOSTED[1:])
     gateway = replicas.gateway()
-    bearer = "Bearer " + replicas.run("key", "client", "names", "--call", "*").strip()
+    bearer = "Bearer " + replicas.output("key", "client", "names", "--call", "*").strip()
     holder = [*THIS_BUILD, "lock", "-b", boot, "held", "--", "sh", "-c", "echo $(env); exec cat"]
     variables = re.findall(r"\b(CONCOORD_\w+)=", replicas.line_of(replicas.spawn("lock", *holder)))
-    replicas.run("snapshot", "save", "backup", "-b", boot)
+    replicas.output("snapshot", "save", "backup", "-b", boot)
 
     def ask(method: str, path: str) -> Any:
         return json.loads(request(gateway, method, f"/v1/{path}", Authorization=bearer))
@@ -280,17 +285,19 @@ def served_names(replicas: Replicas) -> dict[str, Names]:
     keys, codes = {}, {}
     for line in JSON_REQUESTS:
         keys[line.replace(" ", " /v1/")] = sorted(set(_keys(ask(*line.split()))))
-    places = {"BOOT": boot, "FREE": replicas.addresses[1]}
+    places = {"BOOT": boot, "FREE": free}
     places |= {f"{name}_PORT": address.split(":")[1] for name, address in places.items()}
     for command in [f"{each} --json" for each in JSON_COMMANDS] + FAILING_COMMANDS:
-        done = replicas.attempt(*(places.get(word, word) for word in command.split()))
+        done = replicas.run(*(places.get(word, word) for word in command.split()))
         codes[f"concoord {command}"] = [str(done.returncode)]
         if command.endswith("--json"):
             # Some keys are addresses.
             printed = json.loads(done.stdout.replace(boot, "BOOT"))
             keys[f"concoord {command}"] = sorted(set(_keys(printed)))
     return {
-        "environment": {"concoord lock": sorted(set(variables) - set(replicas.environment))},
+        "environment": {
+            "concoord lock": sorted(set(variables) - {*os.environ, *replicas.environment})
+        },
         "exit codes": codes,
         "JSON keys": keys,
         "metrics": _metrics(request(boot, "GET", "/metrics")),
@@ -340,7 +347,7 @@ def _routes(document: dict[str, Any]) -> Iterable[tuple[str, list[str]]]:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as work, Replicas(Path(work)) as running:
+    with tempfile.TemporaryDirectory() as work, Cluster(Path(work)) as running:
         found = {"commands": command_names(), **served_names(running), "Python": python_names()}
     print(HEADER)
     for area, entries in found.items():

@@ -5,13 +5,24 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
+from pathlib import Path
 from typing import Any
 
 from depot import Depot
-from replicas import request
+from support.cluster import request
 
 import concoord
 from concoord import proxy
+
+RELEASED = Path(__file__).parent
+HOSTED = [
+    "-odepot.Depot",
+    "-oconcoord.object.schedule.Schedule",
+    "-oconcoord.object.ratelimiter.RateLimiter",
+]
+
+VERSION = 3
+"""The cluster version to which this build raises older clusters."""
 
 DAY = 24 * 60 * 60
 """The delay of all stored timers, in seconds."""

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import pickle
 import shutil
-import signal
 import sys
 import tarfile
 import time
 from typing import TYPE_CHECKING, Any
 
-from readings import Gateway
-from replicas import HERE, THIS_BUILD, Replicas
+from released.readings import RELEASED, VERSION, Gateway
+from support.cluster import DURABLE, NEVER_ALONE, Cluster
 
 import concoord
 
@@ -32,18 +31,19 @@ fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version
 
 
 def recorded_by(release: str) -> dict[str, Any]:
-    return json.loads((HERE / release / "values.json").read_text(encoding="utf-8"))
+    return json.loads((RELEASED / release / "values.json").read_text(encoding="utf-8"))
 
 
-class Stored(Replicas):
+class Stored(Cluster):
     """A copy of the stored data. Its replicas get new addresses."""
 
-    def __init__(self, folder: Path, release: str) -> None:
-        super().__init__(folder)
+    def __init__(self, folder: Path, release: str, size: int) -> None:
+        super().__init__(folder, DURABLE, NEVER_ALONE, size=size)
+        self.environment["CONCOORD_TEST_CLOCK"] = str(folder / "clock")
         self.release, self.recorded = release, recorded_by(release)
 
     def unpack(self) -> None:
-        with tarfile.open(HERE / self.release / "data.tar.xz") as archive:
+        with tarfile.open(RELEASED / self.release / "data.tar.xz") as archive:
             # The files must keep their modes.
             archive.extraction_filter = lambda member, _: member
             archive.extractall(self.folder)
@@ -59,18 +59,14 @@ class Stored(Replicas):
             (site / "sitecustomize.py").write_text(CLAIM_VERSION.format(self.recorded["python"]))
             self.environment["PYTHONPATH"] = str(site)
 
-    def restore(self, *options: str) -> None:
+    def restore_backup(self, *options: str) -> None:
         for data in self.folder.glob("[012]"):
             shutil.rmtree(data)
-        self.boot = self.addresses[0]
-        command = [*THIS_BUILD, "snapshot", "restore", "backup", *KEEP_SESSIONS, *options]
-        self.line_of(self.launch(0, *command))
+        self.addresses.clear()
+        self.restore(self.folder / "backup", None, self.folder, *KEEP_SESSIONS, *options)
 
-    def restart(self, *options: str) -> None:
-        numbers = list(self.processes)
-        for n in numbers:
-            self.stop(n, signal.SIGKILL)
-        self.start(numbers, THIS_BUILD, *options)
+    def await_raised_version(self) -> None:
+        self.until(lambda: self.status()["version"] == VERSION)
 
     def advance(self, seconds: int) -> None:
         self.ahead_ms += seconds * 1000
@@ -78,7 +74,7 @@ class Stored(Replicas):
         (self.folder / "clock.new").replace(self.folder / "clock")
 
     def session(self) -> concoord.Session:
-        session = concoord.Session(self.boot)
+        session = concoord.Session(self.bootstrap)
         self.callback(session.close)
         return session
 
@@ -87,4 +83,6 @@ class Stored(Replicas):
 
     def unpickle(self, name: str):
         pickled = (self.folder / f"{name}.pickle").read_bytes()
-        return pickle.loads(pickled.replace(self.recorded["boot"].encode(), self.boot.encode()))
+        return pickle.loads(
+            pickled.replace(self.recorded["boot"].encode(), self.bootstrap.encode())
+        )

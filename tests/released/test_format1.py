@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import os
 import shutil
 import struct
 import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
-from replicas import HERE, THIS_BUILD, Replicas
+from released.readings import RELEASED
+from support.cluster import DURABLE, THIS_BUILD, Cluster
 
 import concoord
 from concoord.exception import LimitError
@@ -19,25 +19,25 @@ from concoord.exception import LimitError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-OLD = HERE / "b9b70ff"
+OLD = RELEASED / "b9b70ff"
 RESTORE = ("snapshot", "restore", "backup", "--trust")
 
 
 @pytest.fixture
-def replicas(tmp_path, monkeypatch) -> Iterator[Replicas]:
+def replicas(tmp_path, monkeypatch) -> Iterator[Cluster]:
     shutil.copytree(OLD, tmp_path, dirs_exist_ok=True)
     monkeypatch.syspath_prepend(OLD)
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
-    with Replicas(tmp_path) as replicas:
-        replicas.boot = replicas.addresses[0]
+    with Cluster(tmp_path, DURABLE, size=1) as replicas:
+        replicas.environment["CONCOORD_TEST_CLOCK"] = str(tmp_path / "clock")
         yield replicas
 
 
-def check_contents(replicas: Replicas) -> None:
+def check_contents(replicas: Cluster) -> None:
     """Start the restored replica, and compare all values. Then let the old sessions end."""
     archive, contents = map(importlib.import_module, ("archive", "contents"))
-    replicas.start([0], THIS_BUILD, "--session-timeout", "600")
-    with contextlib.closing(concoord.Session(replicas.boot)) as session:
+    replicas.serve([0], "--session-timeout", "600")
+    with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
         for name, (_, calls) in contents.OBJECTS.items():
             call = contents.proxy(name, session=session)._client.call
             for method, *arguments, result in calls:
@@ -55,8 +55,8 @@ def check_contents(replicas: Replicas) -> None:
         assert mesh.notify_failure("web", 3, "c") == (True, 4)
     replicas.stop(0)
 
-    replicas.start([0], THIS_BUILD, "--session-timeout", "1")
-    with contextlib.closing(concoord.Session(replicas.boot)) as session:
+    replicas.serve([0], "--session-timeout", "1")
+    with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
         # The backup has fewer than 1,000 steps, and so smaller fencing tokens.
         lock = contents.proxy("Lock", session=session)
         assert lock.acquire(timeout=30)
@@ -67,11 +67,11 @@ def check_contents(replicas: Replicas) -> None:
         replicas.until(lambda: mesh.get_group_members("web") == ["a"])
     (replicas.folder / "clock.new").write_text(str(2 * 86400 * 1000))
     (replicas.folder / "clock.new").rename(replicas.folder / "clock")
-    replicas.until(lambda: replicas.run("call", "show", "-b", replicas.boot).endswith(",1]}\n"))
+    replicas.until(lambda: replicas.ask("call", "show").endswith(",1]}\n"))
 
 
-def restore(replicas: Replicas, *options: str) -> None:
-    process = replicas.launch(0, *THIS_BUILD, *RESTORE, "--no-serve", *options)
+def restore(replicas: Cluster, *options: str) -> None:
+    process = replicas.launch(0, *RESTORE, "--no-serve", *options)
     assert "is restored" in replicas.line_of(process)
     assert process.wait() == 0
 
@@ -122,9 +122,9 @@ def backup_of(class_name: str) -> bytes:
 def test_default_class_may_be_built_in_or_hosted_by_now(replicas, class_name, read):
     (replicas.folder / "backup").write_bytes(backup_of(class_name))
     restore(replicas)
-    replicas.start([0], THIS_BUILD)
+    replicas.serve([0])
     for name in "", "old":
-        with concoord.connect(replicas.boot, name=name) as restored:
+        with concoord.connect(replicas.bootstrap, name=name) as restored:
             assert (type(restored).__name__, getattr(restored, read)()) == (class_name, [name])
 
 
@@ -141,15 +141,15 @@ def test_damaged_backups_are_refused(replicas):
         (whole[:12] + b"\xff" * 4 + whole[16:], "it is damaged"),
     ]:
         (replicas.folder / "backup").write_bytes(damaged)
-        assert flaw in replicas.attempt(*RESTORE).stderr
+        assert flaw in replicas.run(*RESTORE).stderr
 
 
 @pytest.mark.default_ports
 def test_restore_needs_trust_and_the_classes(replicas):
-    assert "use --trust" in replicas.attempt(*RESTORE[:-1]).stderr
-    assert "restore it, and export" in replicas.attempt("export", "--backup", "backup").stderr
+    assert "use --trust" in replicas.run(*RESTORE[:-1]).stderr
+    assert "restore it, and export" in replicas.run("export", "--backup", "backup").stderr
     (replicas.folder / "archive.py").unlink()
-    assert replicas.launch(0, *THIS_BUILD, *RESTORE).wait() != 0
+    assert replicas.launch(0, *RESTORE).wait() != 0
     assert "no module named 'archive'" in replicas.log(0)
 
 
@@ -158,14 +158,14 @@ def test_replace_moves_the_data_only_if_the_classes_load_and_the_folder_is_free(
         return {it.name: it.read_bytes() for it in (replicas.folder / folder).iterdir()}
 
     restore(replicas)
-    replicas.start([0], THIS_BUILD)
-    place = "-a", "127.0.0.1", "-p", replicas.addresses[1].split(":")[1], "--data-dir", "0"
-    assert "is in use" in replicas.attempt(*RESTORE, "--replace", "--no-serve", *place).stderr
+    replicas.serve([0])
+    place = "-a", replicas.host, "-p", "14001", "--data-dir", "0"
+    assert "is in use" in replicas.run(*RESTORE, "--replace", "--no-serve", *place).stderr
     replicas.stop(0)
 
     before = files("0")
     (replicas.folder / "archive.py").unlink()
-    failed = replicas.attempt(*RESTORE, "--replace", "--no-serve", *place)
+    failed = replicas.run(*RESTORE, "--replace", "--no-serve", *place)
     assert "no module named 'archive'" in failed.stderr
     assert files("0") == before
 
@@ -175,42 +175,15 @@ def test_replace_moves_the_data_only_if_the_classes_load_and_the_folder_is_free(
 
 
 def test_old_default_folder_is_not_passed_over(replicas):
-    host, port = replicas.boot.split(":")
+    host, port = replicas.bootstrap.split(":")
     (folder := replicas.folder / f"concoord-{host}-{port}").mkdir()
     (folder / "identity").write_text("ConCoord data folder, format 1\n")
     replicas.environment["XDG_STATE_HOME"] = str(replicas.folder)
-    refused = replicas.attempt("replica", "-w", "-a", host, "-p", port, "-oarchive.Archive")
+    refused = replicas.run("replica", "-w", "-a", host, "-p", port, "-oarchive.Archive")
     assert (refused.returncode, "has format 1" in refused.stderr) == (10, True)
 
     place = "-a", host, "-p", port
-    replicas.run(*RESTORE, "--replace", "--no-serve", "--data-dir", folder.name, *place)
-    refused = replicas.attempt("replica", "-w", *place, "-oarchive.Archive")
+    replicas.output(*RESTORE, "--replace", "--no-serve", "--data-dir", folder.name, *place)
+    refused = replicas.run("replica", "-w", *place, "-oarchive.Archive")
     assert refused.returncode == 10
     assert f"start it with --data-dir {folder.name}" in refused.stderr
-
-
-@pytest.mark.long
-@pytest.mark.skipif("CONCOORD_B9B70FF" not in os.environ, reason="`make test-from-b9b70ff` runs it")
-def test_data_folder_moves_by_the_way_that_its_error_names(replicas):
-    python = f"{os.environ['CONCOORD_B9B70FF']}/bin/python"
-    old, (host, port) = (python, "-m", "concoord"), replicas.boot.split(":")
-    place = ["-a", host, "-p", port, "--data-dir", "0", "--session-timeout", "600"]
-    command = [*old, "replica", *place, *importlib.import_module("contents").CLASSES]
-
-    def run_old(*words: str) -> None:
-        replicas.processes[0] = replicas.spawn("old", *command)
-        replicas.line_of(replicas.processes[0])
-        replicas.run(*words, program=[python])
-        replicas.stop(0)
-
-    run_old("contents.py", replicas.boot, "first")
-    files = {file: file.read_bytes() for file in (replicas.folder / "0").iterdir()}
-    refused = replicas.attempt("replica", *place)
-    assert refused.returncode == 10
-    assert "`concoord snapshot restore FILE --trust --replace --data-dir 0`" in refused.stderr
-    assert files == {file: file.read_bytes() for file in (replicas.folder / "0").iterdir()}
-
-    run_old("-m", "concoord", "snapshot", "save", "backup", "-b", replicas.boot)
-    restore(replicas, "--replace")
-    assert (replicas.folder / "0/replaced-1/identity").exists()
-    check_contents(replicas)

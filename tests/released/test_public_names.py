@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import pytest
-from public_names import accepts, command_names, losses, parse, python_losses, served_names
-from replicas import HERE, Replicas
+from released.public_names import accepts, command_names, losses, parse, python_losses, served_names
+from released.readings import RELEASED
+from support.cluster import Cluster
 
 
 @pytest.fixture(params=["2.0", "2.1"])
 def recorded(request):
-    return parse((HERE / request.param / "names.txt").read_text())
+    return parse((RELEASED / request.param / "names.txt").read_text())
 
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
-    with Replicas(tmp_path_factory.mktemp("served")) as replicas:
+    with Cluster(tmp_path_factory.mktemp("served")) as replicas:
         return served_names(replicas)
 
 

@@ -9,15 +9,15 @@ import random
 import re
 import runpy
 import shutil
-import signal
 import time
 from typing import TYPE_CHECKING
 
 import pytest
 from depot import Parcel, UnknownParcelError
-from readings import DAY, NAMES, Gateway, Objects, read_all, text
-from replicas import CLASSES, HERE, PATIENCE_SECONDS, THIS_BUILD
-from stored_data import KEEP_SESSIONS, Stored, recorded_by
+from released.readings import DAY, HOSTED, NAMES, Gateway, Objects, read_all, text
+from released.stored_data import KEEP_SESSIONS, Stored, recorded_by
+from support.cluster import PATIENCE_SECONDS
+from support.paths import CLASSES
 
 import concoord
 from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError
@@ -36,21 +36,21 @@ TOKENS = RECORDED["fencing_tokens"]
 
 @pytest.fixture
 def stored(tmp_path, monkeypatch) -> Iterator[Stored]:
-    with Stored(tmp_path, "2.0") as stored:
+    with Stored(tmp_path, "2.0", size=3) as stored:
         stored.unpack()
-        monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.key_file))
+        monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.folder / "key"))
         yield stored
 
 
 def test_backup_is_exported_as_it_is_after_the_conversion(stored):
     def export(*words: str) -> dict[tuple[str, str], list[dict]]:
         objects: dict[tuple[str, str], list[dict]] = {}
-        for line in list(map(json.loads, stored.run("export", *words).splitlines()))[1:-1]:
+        for line in list(map(json.loads, stored.output("export", *words).splitlines()))[1:-1]:
             objects.setdefault((line["class"], line["name"]), []).append(line)
         return objects
 
     old = export("--backup", "backup")
-    assert {cls for cls, _ in old} >= {it.removeprefix("-o") for it in CLASSES}
+    assert {cls for cls, _ in old} >= {it.removeprefix("-o") for it in HOSTED}
     (depot,) = old["depot.Depot", NAMES[0]]
     assert depot["state"]["parcels"]
     for key, parcel in depot["state"]["parcels"].items():
@@ -58,9 +58,9 @@ def test_backup_is_exported_as_it_is_after_the_conversion(stored):
     assert depot["timers"][0]["method"] == "_reminded"
 
     stored.use_stored_python()
-    stored.restore()
-    stored.until(lambda: stored.status()["version"] > 1)
-    new = export("-b", stored.boot)
+    stored.restore_backup()
+    stored.await_raised_version()
+    new = export("-b", stored.bootstrap)
     assert new["depot.Depot", NAMES[0]][0]["state"]["parcels"] == depot["state"]["parcels"]
     assert new.keys() == old.keys()
     for key, lines in old.items():
@@ -70,20 +70,20 @@ def test_backup_is_exported_as_it_is_after_the_conversion(stored):
 def test_data_folders_have_every_value_before_and_after_the_version_is_raised(stored):
     stored.use_stored_python()
     # Replica 0 was killed. While replica 2 is away, the cluster version stays.
-    stored.start([0, 1], THIS_BUILD, *KEEP_SESSIONS)
+    stored.serve([0, 1], *KEEP_SESSIONS)
     gateway = stored.open_gateway()
     check_values(stored, gateway)
     shipped = Objects(stored.session(), "last").Depot.contents()["shipped"]
     assert text([parcel.id for parcel in shipped]) == RECORDED["last_shipped"]
     assert stored.compare()["version"] == 1
     assert stored.status()["quotas"] is None
-    show = "objects", "show", "depot.Depot", NAMES[0], "-b", stored.boot
-    assert "timer" not in stored.run(*show)
-    assert stored.run(*show, "--state", "--path", "<timers>.0.method") == "'_reminded'\n"
-    assert stored.attempt("quota", "-b", stored.boot).returncode == 8
+    show = "objects", "show", "depot.Depot", NAMES[0], "-b", stored.bootstrap
+    assert "timer" not in stored.output(*show)
+    assert stored.output(*show, "--state", "--path", "<timers>.0.method") == "'_reminded'\n"
+    assert stored.run("quota", "-b", stored.bootstrap).returncode == 8
 
-    stored.start([2], THIS_BUILD, *KEEP_SESSIONS)
-    stored.until(lambda: stored.status()["version"] > 1)
+    stored.serve([2], *KEEP_SESSIONS)
+    stored.await_raised_version()
     quotas = stored.until(lambda: stored.status()["quotas"])
     assert 0 < quotas["memory"]["used"] < quotas["memory"]["quota"]
     check_values(stored, gateway)
@@ -112,18 +112,18 @@ def test_conversion_survives_kills(stored, seed):
     for longest_pause in 0.002, 0.02, 0.1:
         before, end = writes(), time.monotonic() + PATIENCE_SECONDS
         for n in range(3):
-            stored.launch(n, *THIS_BUILD, "replica", "-b", stored.boot, *KEEP_SESSIONS)
+            stored.launch(n, "replica", "-b", stored.bootstrap, *KEEP_SESSIONS)
         while writes() == before:
             assert time.monotonic() < end, stored.logs()
             time.sleep(0.001)
         time.sleep(pause.uniform(0, longest_pause))
-        for process in stored.processes.values():
+        for process in stored.replicas:
             process.kill()
         for n in range(3):
-            stored.stop(n, signal.SIGKILL)
+            stored.kill(n)
 
-    stored.start([0, 1, 2], THIS_BUILD, *KEEP_SESSIONS)
-    stored.until(lambda: stored.status()["version"] > 1)
+    stored.serve([0, 1, 2], *KEEP_SESSIONS)
+    stored.await_raised_version()
     check_values(stored, stored.open_gateway())
     assert sorted(member["id"] for member in stored.compare()["members"]) == RECORDED["members"]
     assert not any("damaged" in stored.log(n) for n in range(3))
@@ -131,7 +131,7 @@ def test_conversion_survives_kills(stored, seed):
 
 def test_backup_has_every_value_with_its_stored_code(stored):
     stored.use_stored_python()
-    stored.restore()
+    stored.restore_backup()
     gateway = stored.open_gateway()
     check_values(stored, gateway)
     limiter = RateLimiter(session=stored.session(), name=NAMES[0], rate=1, per=DAY)
@@ -142,8 +142,8 @@ def test_backup_has_every_value_with_its_stored_code(stored):
 
 
 def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored):
-    shutil.copy(HERE / "depot.py", stored.folder)
-    stored.restore(*CLASSES)
+    shutil.copy(CLASSES / "depot.py", stored.folder)
+    stored.restore_backup(*HOSTED)
     gateway = stored.open_gateway()
     check_values(stored, gateway)
     limiter = RateLimiter(session=stored.session(), name=NAMES[0], rate=1, per=DAY)
@@ -153,13 +153,13 @@ def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored
 
 def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(stored):
     stored.use_stored_python()
-    stored.restore()
-    stored.until(lambda: stored.status()["version"] > 1)
-    shutil.copy(HERE / "depot.py", stored.folder)
-    stored.run("upgrade", "Schedule", "-b", stored.boot)
+    stored.restore_backup()
+    stored.await_raised_version()
+    shutil.copy(CLASSES / "depot.py", stored.folder)
+    stored.ask("upgrade", "Schedule")
 
     def describe(cls: type) -> set[str]:
-        with contextlib.closing(concoord.Session(stored.boot)) as session:
+        with contextlib.closing(concoord.Session(stored.bootstrap)) as session:
             limit = {"rate": 1} if cls is RateLimiter else {}
             return {cls(session=session, name=it, **limit).text().split(", ", 1)[1] for it in NAMES}
 
@@ -172,8 +172,8 @@ def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(sto
 
 def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrade(stored, caplog):
     stored.use_stored_python()
-    stored.restore()
-    stored.until(lambda: stored.status()["version"] > 1)
+    stored.restore_backup()
+    stored.await_raised_version()
     session = stored.session()
     schedules = [Schedule(session=session, name=name) for name in NAMES]
 
@@ -203,8 +203,8 @@ def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrad
         return [*Schedule.rules(session)], [it.text() for it in schedules], waits
 
     rules, texts, waits = positions()
-    shutil.copy(HERE / "depot.py", stored.folder)
-    stored.run("upgrade", "Schedule", "RateLimiter", "-b", stored.boot)
+    shutil.copy(CLASSES / "depot.py", stored.folder)
+    stored.ask("upgrade", "Schedule", "RateLimiter")
     assert positions() == (rules, texts, pytest.approx(waits, abs=PATIENCE_SECONDS))
     for name, schedule in zip(NAMES, schedules, strict=True):
         due_ms = int(RECORDED["values"][f"Schedule {name}: status.due_ms"])
@@ -223,12 +223,12 @@ def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrad
 
 
 def test_backup_gains_a_class(stored):
-    shutil.copy(HERE / "depot.py", stored.folder)
+    shutil.copy(CLASSES / "depot.py", stored.folder)
     (stored.folder / "bell.py").write_text("class Bell:\n    def ring(self):\n        return 1\n")
-    stored.restore("-o", "bell.Bell")
+    stored.restore_backup("-o", "bell.Bell")
     gateway = stored.open_gateway()
     check_values(stored, gateway)
-    with concoord.connect(stored.boot, cls="bell.Bell") as bell:
+    with concoord.connect(stored.bootstrap, cls="bell.Bell") as bell:
         assert bell.ring() == 1
     check_continuation(stored, gateway)
 
@@ -260,7 +260,7 @@ def check_continuation(stored: Stored, gateway: Gateway) -> None:
 
     stored.restart("--session-timeout", "1")
     stored.until(
-        lambda: stored.attempt("locks", "--json", "-b", stored.boot).stdout.strip() == "[]"
+        lambda: stored.run("locks", "--json", "-b", stored.bootstrap).stdout.strip() == "[]"
     )
     stored.restart(*KEEP_SESSIONS)
     for name in NAMES:
@@ -269,7 +269,7 @@ def check_continuation(stored: Stored, gateway: Gateway) -> None:
 
 def check_tokens(stored: Stored) -> None:
     def counter(token: str) -> Counter:
-        return Counter(f"{stored.boot}?key={stored.folder / token}.token", name="tokens")
+        return Counter(f"{stored.bootstrap}?key={stored.folder / token}.token", name="tokens")
 
     with counter("writer") as writer, counter("reader") as reader:
         writer.increment()
@@ -282,7 +282,7 @@ def check_tokens(stored: Stored) -> None:
 
 def check_generated_proxy(stored: Stored) -> None:
     generated = runpy.run_path(str(stored.folder / "depotproxy.py"))["Depot"]
-    with generated(stored.boot, name="generated") as depot:
+    with generated(stored.bootstrap, name="generated") as depot:
         parcel = depot.receive("new")
         assert isinstance(parcel, Parcel)
         assert depot.find(parcel)

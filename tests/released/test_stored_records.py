@@ -5,17 +5,17 @@ from __future__ import annotations
 import json
 
 import pytest
-from readings import DAY, text
-from replicas import HERE, PATIENCE_SECONDS, THIS_BUILD
-from stored_data import Stored
-from write_records import NAMES, DispatchProxy, add_once, queue_of, read
+from released.readings import DAY, RELEASED, text
+from released.stored_data import Stored
+from released.write_records import NAMES, DispatchProxy, add_once, queue_of, read
+from support.cluster import PATIENCE_SECONDS
 
 
 @pytest.fixture
 def stored(tmp_path, monkeypatch):
-    with Stored(tmp_path, "2.1") as stored:
+    with Stored(tmp_path, "2.1", size=1) as stored:
         stored.unpack()
-        monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.key_file))
+        monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.folder / "key"))
         yield stored
 
 
@@ -23,10 +23,10 @@ def stored(tmp_path, monkeypatch):
 def test_hosted_objects_jobs_and_schedules_continue(stored, source):
     stored.use_stored_python()
     if source == "backup":
-        stored.restore()
+        stored.restore_backup()
     else:
-        stored.boot = stored.addresses[0]
-        stored.start([0], THIS_BUILD)
+        stored.serve([0])
+    stored.await_raised_version()
     session, gateway = stored.session(), stored.open_gateway()
     for name in NAMES:
         recorded = stored.recorded[name]
@@ -45,6 +45,6 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, source):
 
 
 def test_export_keeps_its_lines_and_keys(stored):
-    exported = list(map(json.loads, stored.run("export", "--backup", "backup").splitlines()))
-    for line in (HERE / "2.1/export.jsonl").read_text(encoding="utf-8").splitlines():
+    exported = list(map(json.loads, stored.output("export", "--backup", "backup").splitlines()))
+    for line in (RELEASED / "2.1/export.jsonl").read_text(encoding="utf-8").splitlines():
         assert any(json.loads(line).items() <= each.items() for each in exported), line

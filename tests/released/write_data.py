@@ -1,6 +1,6 @@
 """Writes the stored data of a release. Run it with the Python into which that is installed.
 
-    python write_data.py FOLDER
+    PYTHONPATH=tests:tests/classes python -m released.write_data FOLDER
 
 `data.tar.xz` gets three data folders, a backup, the key, tokens, pickles and a generated proxy.
 `values.json` gets the values that the release itself reads from this cluster.
@@ -15,7 +15,6 @@ import os
 import pickle
 import re
 import shutil
-import signal
 import sys
 import tarfile
 import tempfile
@@ -25,8 +24,9 @@ import uuid
 from pathlib import Path
 
 from depot import Care, Shelf, Size
-from readings import DAY, NAMES, Gateway, Objects, read_all, text
-from replicas import CLASSES, HERE, THIS_BUILD, Replicas, request
+from released.readings import DAY, HOSTED, NAMES, Gateway, Objects, read_all, text
+from support.cluster import DURABLE, NEVER_ALONE, Cluster, request
+from support.paths import CLASSES
 
 import concoord
 from concoord.exception import RateLimitedError
@@ -53,9 +53,12 @@ WATCHES = []
 class Writer:
     """Fills a cluster. One session holds everything, and another one waits."""
 
-    def __init__(self, replicas: Replicas, gateway: Gateway) -> None:
+    def __init__(self, replicas: Cluster, gateway: Gateway) -> None:
         self.replicas, self.gateway = replicas, gateway
-        self.holder, self.waiter = concoord.Session(replicas.boot), concoord.Session(replicas.boot)
+        self.holder, self.waiter = (
+            concoord.Session(replicas.bootstrap),
+            concoord.Session(replicas.bootstrap),
+        )
         self.tokens: dict[str, int] = {}
 
     def park(self, call, *arguments) -> None:
@@ -183,15 +186,15 @@ def pack(folder: Path, recorded: dict, target: Path) -> None:
             archive.add(path, path.name, filter=without_owner)
 
 
-def write(replicas: Replicas, target: Path) -> None:
-    folder, boot = replicas.folder, ("-b", replicas.boot)
-    shutil.copy(HERE / "depot.py", folder)
-    replicas.run("object", "-o", "depot.Depot")
-    replicas.run("key", "show")
+def write(replicas: Cluster, target: Path) -> None:
+    folder = replicas.folder
+    shutil.copy(CLASSES / "depot.py", folder)
+    replicas.output("object", "-o", "depot.Depot")
+    replicas.output("key", "show")
     for name, right in ("writer", "--call"), ("reader", "--read"), ("revoked", "--call"):
-        replicas.run("key", "client", name, right, "*", "-o", f"{name}.token")
-    replicas.start(range(3), THIS_BUILD, *CLASSES, "--session-timeout", "600")
-    replicas.run("key", "revoke", "revoked", *boot)
+        replicas.output("key", "client", name, right, "*", "-o", f"{name}.token")
+    replicas.serve(range(3), *HOSTED, "--session-timeout", "600")
+    replicas.ask("key", "revoke", "revoked")
     gateway = Gateway(replicas.gateway(), (folder / "writer.token").read_text())
     writer = Writer(replicas, gateway)
     last = Objects(writer.holder, "last").Depot
@@ -202,23 +205,23 @@ def write(replicas: Replicas, target: Path) -> None:
     before = set(folder.glob("*/snapshot-*"))
     with (folder / "depot.py").open("a") as source:
         source.write("# Upgraded.\n")
-    replicas.run("upgrade", "depot.Depot", *boot)
+    replicas.ask("upgrade", "depot.Depot")
     replicas.until(lambda: len(set(folder.glob("*/snapshot-*[0-9]")) - before) == 3)
 
     # These results depend on the order in which the snapshot restores the sets.
     turn_over(Objects(writer.holder, NAMES[0]).Depot, 3, 5)
     writer.fill(NAMES[1])
-    with concoord.proxy.Counter(replicas.boot, name="closed") as closed:
+    with concoord.proxy.Counter(replicas.bootstrap, name="closed") as closed:
         closed.increment()
-    replicas.run("snapshot", "save", "backup", *boot)
+    replicas.ask("snapshot", "save", "backup")
     values = read_all(writer.holder, gateway)
     members = sorted(member["id"] for member in replicas.compare()["members"])
 
     # Only two folders have the last calls. They follow the checkpoint of the backup.
-    replicas.stop(0, signal.SIGKILL)
+    replicas.kill(0)
     turn_over(last, 2, 10)
     recorded = {
-        "boot": replicas.boot,
+        "boot": replicas.bootstrap,
         "members": members,
         "fencing_tokens": writer.tokens,
         "last_shipped": text([parcel.id for parcel in last.contents()["shipped"]]),
@@ -230,8 +233,12 @@ def write(replicas: Replicas, target: Path) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as work, Replicas(Path(work), ADDRESSES) as running:
-        os.environ["CONCOORD_KEY_FILE"] = str(running.key_file)
+    with (
+        tempfile.TemporaryDirectory() as work,
+        Cluster(Path(work), DURABLE, NEVER_ALONE) as running,
+    ):
+        running.addresses += ADDRESSES
+        os.environ.update(running.environment)
         write(running, Path(sys.argv[1]))
     # The threads still wait, and the sessions can't be closed.
     os._exit(0)

@@ -1,6 +1,6 @@
 """Writes the records of hosted objects, jobs and schedules, as a release from 2.1 on stores them.
 
-    python write_records.py FOLDER
+    PYTHONPATH=tests:tests/classes python -m released.write_records FOLDER
 
 Like `write_data.py`, but for one replica. `export.jsonl` gets the export of the backup.
 """
@@ -10,15 +10,15 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import signal
 import sys
 import tempfile
 from pathlib import Path
 
 from dispatch import Dispatch
-from readings import DAY, Gateway, text
-from replicas import HERE, THIS_BUILD, Replicas
-from write_data import ADDRESSES, VALUES, pack
+from released.readings import DAY, Gateway, text
+from released.write_data import ADDRESSES, VALUES, pack
+from support.cluster import DURABLE, NEVER_ALONE, Cluster
+from support.paths import CLASSES
 
 import concoord
 from concoord.proxy.jobs import Jobs
@@ -26,7 +26,7 @@ from concoord.proxy.keyspace import Keyspace
 from concoord.proxy.map import Map
 from concoord.proxy.schedule import Schedule
 
-CLASSES = ["dispatch.Dispatch", "concoord.object.jobs.Jobs", "concoord.object.schedule.Schedule"]
+HOSTED = ["dispatch.Dispatch", "concoord.object.jobs.Jobs", "concoord.object.schedule.Schedule"]
 NAMES = ["in-store", "in-log"]
 """The name of an object, job or schedule says where the data folder has its state."""
 
@@ -68,7 +68,7 @@ def read(session: concoord.Session, name: str, position: int) -> dict[str, str]:
     return {key: text(value) for key, value in values.items()}
 
 
-def fill(replicas: Replicas, session: concoord.Session, name: str) -> dict[str, object]:
+def fill(replicas: Cluster, session: concoord.Session, name: str) -> dict[str, object]:
     dispatch = DispatchProxy(session=session, name=name)
     with contextlib.closing(concoord.events(dispatch)) as events:
         position = events.position
@@ -90,38 +90,41 @@ def fill(replicas: Replicas, session: concoord.Session, name: str) -> dict[str, 
     }
 
 
-def write(replicas: Replicas, target: Path) -> None:
-    boot = ("-b", replicas.boot)
+def write(replicas: Cluster, target: Path) -> None:
     for source in "depot.py", "dispatch.py":
-        shutil.copy(HERE / source, replicas.folder)
-    replicas.start([0], THIS_BUILD, *(f"-o{name}" for name in CLASSES))
-    replicas.run("key", "client", "writer", "--call", "*", "-o", "writer.token")
+        shutil.copy(CLASSES / source, replicas.folder)
+    replicas.serve([0], *(f"-o{name}" for name in HOSTED))
+    replicas.output("key", "client", "writer", "--call", "*", "-o", "writer.token")
     gateway = Gateway(replicas.gateway(), (replicas.folder / "writer.token").read_text())
     recorded = {}
-    with contextlib.closing(concoord.Session(replicas.boot)) as session:
+    with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
         # For the export.
         Map(session=session, name="values").update(dict(enumerate(VALUES)))
         Map(session=session, name="expiring").put("key", "value", ttl=DAY)
         Keyspace(session=session, name="etcd").put("key", "value")
         for name in NAMES:
             # A backup causes a checkpoint.
-            replicas.run("snapshot", "save", "backup", *boot)
+            replicas.ask("snapshot", "save", "backup")
             recorded[name] = fill(replicas, session, name)
             add_once(gateway, name)
-    replicas.stop(0, signal.SIGKILL)
+    replicas.kill(0)
 
     # The backup comes from a copy, so that the last calls stay only in the log.
     shutil.copytree(replicas.folder / "0", replicas.folder / "killed")
-    replicas.start([0], THIS_BUILD)
-    replicas.run("snapshot", "save", "backup", *boot)
+    replicas.serve([0])
+    replicas.ask("snapshot", "save", "backup")
     replicas.stop(0)
     shutil.rmtree(replicas.folder / "0")
     (replicas.folder / "killed").rename(replicas.folder / "0")
-    (target / "export.jsonl").write_text(replicas.run("export", "--backup", "backup"))
+    (target / "export.jsonl").write_text(replicas.output("export", "--backup", "backup"))
     pack(replicas.folder, recorded, target)
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as work, Replicas(Path(work), ADDRESSES[:1]) as running:
-        os.environ["CONCOORD_KEY_FILE"] = str(running.key_file)
+    with (
+        tempfile.TemporaryDirectory() as work,
+        Cluster(Path(work), DURABLE, NEVER_ALONE) as running,
+    ):
+        running.addresses += ADDRESSES[:1]
+        os.environ.update(running.environment)
         write(running, Path(sys.argv[1]))

@@ -2,7 +2,6 @@
 are fixed."""
 
 import contextlib
-import json
 import os
 import subprocess
 import time
@@ -10,6 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import psutil
+from support import cluster
 
 INSTALLED = Path(__file__).resolve().parents[4] / "target/etcd"
 BIN = INSTALLED / "bin"
@@ -111,13 +111,13 @@ class Cluster:
     """Three durable replicas. `addresses` are those for clients of etcd."""
 
     def __init__(self, processes, *, witness=False, tls=None):
-        self.processes, self.tls = processes, tls
-        self.members = [f"127.0.0.1:{14000 + i}" for i in range(3)]
+        options = cluster.DURABLE, "-oconcoord.object.counter.Counter"
+        members = cluster.Cluster(processes.folder, *options, size=3, program=[CONCOORD])
+        self.members, self.replicas = processes.enter_context(members), members.replicas
+        self.key, self.tls = processes.folder / "key", tls
         self.addresses = [f"127.0.0.1:{2379 + 100 * i}" for i in range(2 if witness else 3)]
         self.urls = [f"{'https' if tls else 'http'}://{each}" for each in self.addresses]
-        self.key = processes.folder / "cluster.keys"
-        self.replicas = {}
-        run(CONCOORD, "key", "show", "--key", self.key)
+        members.output("key", "show")
         processes.callback(self.assert_no_panic)
 
     def start(self, *options):
@@ -129,33 +129,24 @@ class Cluster:
 
     def start_replica(self, i):
         serves = i < len(self.addresses)
-        self.replicas[i] = self.processes.start(
-            *(f"replica{i}", CONCOORD, "replica", "-o", "concoord.object.counter.Counter"),
-            *("-a", "127.0.0.1", "-p", 14000 + i, "--data-dir", f"replica{i}"),
-            *("-b", ",".join(self.members), "--key", self.key),
-            *(["--etcd", self.addresses[i], *self.options] if serves else ["--witness"]),
-        )
+        role = ["--etcd", self.addresses[i], *self.options] if serves else ["--witness"]
+        self.members.launch(i, "replica", "-b", self.members.bootstrap, *role)
 
     def kill(self, i):
         assert self.replicas[i].poll() is None, f"replica {i} has ended by itself"
         kill(self.replicas[i])
 
     def command(self, *arguments):
-        return [CONCOORD, *arguments, "-b", ",".join(self.members), "--key", self.key]
-
-    def status(self):
-        done = subprocess.run(self.command("status", "--json"), capture_output=True, timeout=60)
-        return json.loads(done.stdout or "{}")
+        return [CONCOORD, *arguments, "-b", self.members.bootstrap, "--key", self.key]
 
     def leader(self):
-        leader = wait_for("a leader", lambda: self.status().get("leader"), interval_s=0.3)
-        return self.members.index(leader)
+        leader = wait_for("a leader", lambda: self.members.status().get("leader"), interval_s=0.3)
+        return self.members.addresses.index(leader)
 
     def wait_until_whole(self):
         def whole():
-            for i, replica in self.replicas.items():
-                assert replica.poll() is None, self.processes.log(f"replica{i}")
-            members = self.status().get("members", [])
+            assert all(it.poll() is None for it in self.replicas), self.members.logs()
+            members = self.members.status()["members"]
             return sum(bool(m.get("ready")) and m["role"] != "learner" for m in members) == 3
 
         wait_for("three voters", whole, interval_s=0.5)
@@ -163,6 +154,6 @@ class Cluster:
             wait_for(url, lambda url=url: fetch(f"{url}/health", tls=self.tls))
 
     def assert_no_panic(self):
-        for i in self.replicas:
-            log = self.processes.log(f"replica{i}")
+        for i in range(len(self.replicas)):
+            log = self.members.log(i)
             assert "panicked" not in log, log

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from readings import Objects
-from replicas import CLASSES, HERE, PATIENCE_SECONDS, Replicas
+from released.readings import HOSTED, RELEASED, Objects
+from support.cluster import PATIENCE_SECONDS, Cluster
 
 import concoord
 
@@ -33,7 +33,7 @@ PYTHONS = {
     "new": sys.executable,
 }
 PROGRAMS = {release: (python, "-m", "concoord") for release, python in PYTHONS.items()}
-OPTIONS = (*CLASSES, "-oextremes.Extremes", "--session-timeout", "30")
+OPTIONS = (*HOSTED, "-oextremes.Extremes", "--session-timeout", "30")
 
 LAG_MIB = 72
 """More than the log that a leader keeps for a member that lags (`LOG_HELD_BYTES_MAX`)."""
@@ -48,26 +48,26 @@ ENDINGS = {
 """How some calls of `load.py` end at cluster version 1, and at version 2."""
 
 
-class Mixed(Replicas):
+class Mixed(Cluster):
     """Replicas of both releases, and a client process of each."""
 
     def begin(self) -> None:
         for name in "depot.py", "extremes.py":
-            shutil.copy(HERE / name, self.folder)
+            shutil.copy(RELEASED / name, self.folder)
         self.cache_bytecode_except("wsgiref")
-        assert self.run("--version", program=PROGRAMS["old"]).split()[1] == "2.0.0"
-        self.run("key", "show", program=PROGRAMS["old"])
+        assert self.output("--version", program=PROGRAMS["old"]).split()[1] == "2.0.0"
+        self.output("key", "show", program=PROGRAMS["old"])
         self.releases = ["old"] * 3
         self.start(range(3), PROGRAMS["old"], *OPTIONS)
-        with concoord.proxy.Log(self.boot, name="large") as log:
+        with concoord.proxy.Log(self.bootstrap, name="large") as log:
             # Two of these exceed the limit of a result.
             for length in 2_100_000, 2_100_000, 1:
                 log.append("x" * length)
         self.clients = [
-            self.spawn(f"{release} client", python, HERE / "load.py", self.boot, release)
+            self.spawn(f"{release} client", python, RELEASED / "load.py", self.bootstrap, release)
             for release, python in PYTHONS.items()
         ]
-        self.objects = Objects(concoord.Session(self.boot), "shared")
+        self.objects = Objects(concoord.Session(self.bootstrap), "shared")
         self.callback(self.objects.arguments["session"].close)
         self.members = sorted(member["id"] for member in self.compare()["members"])
 
@@ -78,7 +78,7 @@ class Mixed(Replicas):
         self.environment["PYTHONPYCACHEPREFIX"] = str(cache)
         for python in PYTHONS.values():
             script = f"import {package}; print({package}.__path__[0])"
-            folder = self.run("-B", "-c", script, program=[python]).strip()
+            folder = self.output("-B", "-c", script, program=[python]).strip()
             blocker = cache / folder.lstrip("/")
             blocker.parent.mkdir(parents=True, exist_ok=True)
             blocker.touch()
@@ -87,7 +87,7 @@ class Mixed(Replicas):
         """Run `concoord upgrade` of this build, with one more comment in a class."""
         with (self.folder / "extremes.py").open("a") as file:
             file.write("# changed\n")
-        return self.attempt("upgrade", "extremes.Extremes", "-b", self.boot)
+        return self.run("upgrade", "extremes.Extremes", "-b", self.bootstrap)
 
     def tell_clients(self, command: str) -> list[str]:
         for client in self.clients:
@@ -113,7 +113,7 @@ class Mixed(Replicas):
         for n, release in enumerate(self.releases):
             save = ["snapshot", "save", f"backup-{n}", "-b", self.addresses[n]]
             # After a restart, the worker first repeats the calls of its log.
-            self.run(*save, "--timeout", str(PATIENCE_SECONDS), program=PROGRAMS[release])
+            self.output(*save, "--timeout", str(PATIENCE_SECONDS), program=PROGRAMS[release])
 
     def replace(self, n: int, release: str, how: signal.Signals = signal.SIGTERM) -> None:
         self.stop(n, how)
@@ -128,7 +128,7 @@ class Mixed(Replicas):
             return sum("snapshot sent" in line and self.addresses[n] in line for line in lines)
 
         before = snapshots_sent()
-        self.processes[n].send_signal(signal.SIGSTOP)
+        self.replicas[n].send_signal(signal.SIGSTOP)
         others = [address for address in self.addresses if address != self.addresses[n]]
         with concoord.proxy.AtomicReference(",".join(others), name="ballast") as ballast:
             for number in range(LAG_MIB):
@@ -136,9 +136,9 @@ class Mixed(Replicas):
                 # The replicas keep the whole log after their last checkpoint. So one must follow
                 # the entries that are on their way to the paused replica, which still gets them.
                 if number == LAG_MIB // 2:
-                    self.run("snapshot", "save", "backup", "-b", ",".join(others))
+                    self.output("snapshot", "save", "backup", "-b", ",".join(others))
             ballast.set(None)
-        self.processes[n].send_signal(signal.SIGCONT)
+        self.replicas[n].send_signal(signal.SIGCONT)
         self.until(lambda: snapshots_sent() > before)
 
     def check_results(self) -> None:
@@ -171,7 +171,7 @@ class Mixed(Replicas):
 @pytest.fixture
 def cluster(tmp_path, monkeypatch) -> Iterator[Mixed]:
     with Mixed(tmp_path) as cluster:
-        monkeypatch.setenv("CONCOORD_KEY_FILE", str(cluster.key_file))
+        monkeypatch.setenv("CONCOORD_KEY_FILE", str(cluster.folder / "key"))
         cluster.begin()
         yield cluster
 
@@ -188,7 +188,7 @@ def test_cluster_moves_to_this_build_and_back_and_then_raises_its_version(cluste
     with cluster.load("snapshot from this build"):
         cluster.lag(2)
     # 2.0 reads a backup of this build, and then the snapshots and logs in its data folders.
-    cluster.run("snapshot", "show", "backup-0", program=PROGRAMS["old"])
+    cluster.output("snapshot", "show", "backup-0", program=PROGRAMS["old"])
     with cluster.load("back"):
         cluster.replace(0, "old")
     with cluster.load("back after a crash"):
@@ -201,8 +201,8 @@ def test_cluster_moves_to_this_build_and_back_and_then_raises_its_version(cluste
         cluster.replace(0, "new")
         cluster.until(lambda: cluster.status()["version"] == 2)
     with cluster.load("2.0 refuses the data folder", version=2):
-        cluster.stop(1, signal.SIGKILL)
-        refused = cluster.launch(1, *PROGRAMS["old"], "replica", "-b", cluster.boot)
+        cluster.kill(1)
+        refused = cluster.launch(1, *PROGRAMS["old"], "replica", "-b", cluster.bootstrap)
         assert refused.wait(PATIENCE_SECONDS) != 0
         assert re.search(r"contains (store|history)-\S+, which is not a file", cluster.log(1))
         cluster.start([1], PROGRAMS["new"], *OPTIONS)
@@ -217,7 +217,7 @@ def test_class_upgrade_warns_on_2_0_and_is_refused_between_releases(cluster):
     assert warned.stderr.startswith("WARNING: this cluster runs ConCoord 2.0")
     cluster.replace(0, "new")
     # Each member has applied the entry with the versions of the new one.
-    cluster.until(lambda: "1-2" in cluster.run("members", "-b", cluster.boot))
+    cluster.until(lambda: "1-2" in cluster.ask("members"))
     cluster.compare()
     refused = cluster.upgrade_class()
     assert refused.returncode == 8
@@ -252,33 +252,33 @@ def test_planted_divergence_is_found(cluster, fault):
 
 def test_objects_are_found_and_removed_at_version_1(cluster: Mixed) -> None:
     def check() -> None:
-        with contextlib.closing(concoord.Session(cluster.boot)) as session:
+        with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
             names = ["e", "e\U0010ffffz", "f", "f1", "f2", "g"]
             logs = [concoord.proxy.Log(name=name, session=session) for name in names]
             for log in logs:
                 log.append(1)
             assert list(session.objects(type(logs[0]), "f")) == ["f", "f1", "f2"]
             assert list(session.objects(type(logs[0]), "f", "f", limit=1)) == ["f1"]
-            listed = cluster.run("objects", "list", "--prefix=f1", "--json", "-b", cluster.boot)
+            listed = cluster.ask("objects", "list", "--prefix=f1", "--json")
             assert [each["name"] for each in json.loads(listed)] == ["f1"]
             for log in logs:
                 assert [concoord.exists(log), concoord.remove(log)] == [True, True]
                 assert [concoord.exists(log), concoord.remove(log)] == [False, False]
             assert next(session.objects("depot.Depot")) == ""
-        with concoord.connect(cluster.boot, name="missing") as depot:
+        with concoord.connect(cluster.bootstrap, name="missing") as depot:
             depot.contents()
             assert not concoord.exists(depot)
 
     check()
     cluster.replace(0, "new")
     cluster.replace(1, "new")
-    cluster.stop(2, signal.SIGKILL)
+    cluster.kill(2)
     check()
 
 
 def test_transaction_is_refused_alike_by_both_releases_at_version_1(cluster: Mixed) -> None:
     def check() -> None:
-        with concoord.proxy.Counter(cluster.boot, name="together") as counter:
+        with concoord.proxy.Counter(cluster.bootstrap, name="together") as counter:
             refused = pytest.raises(concoord.exception.RefusedError, match=r"needs ConCoord 2\.1")
             with refused, counter.session.transaction():
                 counter.increment()
@@ -288,5 +288,5 @@ def test_transaction_is_refused_alike_by_both_releases_at_version_1(cluster: Mix
     # The leader answers, so let a replica of this build become it.
     cluster.replace(0, "new")
     cluster.replace(1, "new")
-    cluster.stop(2, signal.SIGKILL)
+    cluster.kill(2)
     check()

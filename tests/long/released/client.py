@@ -27,7 +27,7 @@ import traceback
 
 from depot import UnknownParcelError
 from extremes import Extremes
-from readings import READS, Objects
+from released.readings import READS, Objects
 
 import concoord
 from concoord.exception import FenceError, RateLimitedError, ResultTooLargeError
