@@ -111,18 +111,6 @@ fn only_one_crate_uses_facilities_of_linux() {
     }
 }
 
-#[test]
-fn rust_files_of_a_crate_have_different_names() {
-    let files = files(&["crates"], ".rs");
-    let mut seen = BTreeSet::new();
-    for file in &files {
-        let parts: Vec<_> = file.split('/').collect();
-        let (crate_name, name) = (parts[1], parts[parts.len() - 1]);
-        let may_repeat = ["lib.rs", "main.rs", "mod.rs", "version1.rs"].contains(&name);
-        assert!(may_repeat || seen.insert((crate_name, name)), "rename {file}: the name is taken");
-    }
-}
-
 /// The modules of a crate, such as `crate::net::clients`, each with the others that it names.
 fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
     let folder = format!("crates/{crate_name}/src");

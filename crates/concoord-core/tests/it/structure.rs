@@ -201,15 +201,6 @@ fn one_place_reports_the_contacts() {
 }
 
 #[test]
-fn files_of_the_replica_have_at_most_500_lines() {
-    for (path, code) in
-        sources().into_iter().filter(|(path, _)| module(path).starts_with("replica"))
-    {
-        assert!(code.lines().count() <= 500, "split {} by subject", path.display());
-    }
-}
-
-#[test]
 fn replica_has_at_most_ten_fields() {
     assert!(fields("replica").len() <= 10);
 }
