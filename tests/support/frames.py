@@ -23,7 +23,7 @@ from support.paths import CLASSES
 if TYPE_CHECKING:
     from pathlib import Path
 
-VERSION = 2
+VERSION = 3
 """The cluster version, unless a test names another one."""
 
 

@@ -47,13 +47,15 @@ impl Version {
     pub const V1: Self = Self(1);
     /// The version of release 2.1.
     pub const V2: Self = Self(2);
+    /// The version of release 2.2.
+    pub const V3: Self = Self(3);
     /// The latest version whose formats are final. Tests keep its messages and files.
     pub const RELEASED: Self = Self::V2;
 }
 
 impl Versions {
     /// The versions of this program.
-    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V2 };
+    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V3 };
 
     /// Returns the highest version in both ranges, if there is one.
     #[must_use]

@@ -1,25 +1,25 @@
 //! The life of a deployment: founding, restarts at new addresses, and changes of the release.
 
-use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::version::Versions;
 use concoord_protocol::view::View;
 
 use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, shuffled,
 };
 use crate::world::disk::End;
-use crate::world::{OLD, World};
+use crate::world::{OLD, PREVIOUS, World};
 
-const NEW: Versions = Versions { min: Version(1), max: Version(2) };
+const NEW: Versions = Versions::SUPPORTED;
 
-/// Returns stopped durable nodes that all have the same command.
+/// Returns stopped durable nodes that all have the same command, and one of the earlier releases.
 fn founders(seed: u64, count: usize) -> World {
     let mut world = World::new(seed ^ 0xF0D0_0000);
     world.durable = true;
     world.same_host = false;
     world.removes_durable = false;
+    world.release = if seed.is_multiple_of(2) { PREVIOUS } else { OLD };
     for _ in 0..count {
         let node = world.add_node();
-        world.install(node, OLD);
         world.founders.push(world.address(node));
     }
     world
@@ -71,7 +71,7 @@ fn old_replica_is_refused_if_the_version_is_raised_right_after_its_handshake() {
         world.install(1, NEW);
         start_all(&mut world);
         let old = world.add_node();
-        world.install(old, OLD);
+        world.install(old, world.release);
         // Its handshakes succeed, but it asks to join only after the pause.
         world.start(old, vec![world.address(0), world.address(1)]);
         world.pause(old, 60 * SECOND);
@@ -210,7 +210,7 @@ fn maintain(world: &mut World) {
             if (0..world.nodes()).all(|other| world.address(other) != address) {
                 world.move_to(node, address);
             }
-            let release = if world.random.chance(70) { NEW } else { OLD };
+            let release = if world.random.chance(70) { NEW } else { world.release };
             world.install(node, release);
             start(world, node);
         }
@@ -310,7 +310,7 @@ fn any_majority_serves_after_all_replicas_were_stopped_one_by_one() {
 
 #[test]
 fn founders_serve_their_first_call_with_their_highest_common_version() {
-    for (seed, last) in (0..20).flat_map(|seed| [(seed, OLD), (seed, NEW)]) {
+    for (seed, last) in (0..20).flat_map(|seed| [(seed, OLD), (seed, PREVIOUS), (seed, NEW)]) {
         let mut world = founders(seed, 3);
         for (node, release) in [NEW, NEW, last].into_iter().enumerate() {
             world.install(node, release);
@@ -336,7 +336,7 @@ fn version_is_not_raised_while_a_member_is_stopped() {
         start(&mut world, node);
         world.run_for(5 * SECOND);
     }
-    assert_eq!(world.view().unwrap().0.version, OLD.max);
+    assert_eq!(world.view().unwrap().0.version, world.release.max);
     start(&mut world, 0);
     world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEW.max);
 }

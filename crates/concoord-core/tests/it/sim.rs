@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::history::check;
 use crate::world::checks::Counts;
 use crate::world::disk::End;
-use crate::world::{OLD, Time, World};
+use crate::world::{OLD, PREVIOUS, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
@@ -114,11 +114,13 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
 }
 
-/// Lets some clusters stay at version 1, some raise it, and some workers crash or fail at checkpoints.
+/// Lets some clusters stay at version 1, some raise the version from 1 or 2, and some workers crash
+/// or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
     match world.random.below(6) {
         0 => world.release = OLD,
-        1 | 2 => world.starts_at_version_1 = true,
+        1 | 2 => world.first_release = Some(OLD),
+        3 => world.first_release = Some(PREVIOUS),
         _ => {}
     }
     world.failed_checkpoints_percent = [0, 5, 20][world.random.below(3) as usize];

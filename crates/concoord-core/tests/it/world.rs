@@ -50,6 +50,9 @@ use crate::history::Operation;
 /// The protocol versions of release 2.0.
 pub(crate) const OLD: Versions = Versions { min: Version::V1, max: Version::V1 };
 
+/// The protocol versions of release 2.1.
+pub(crate) const PREVIOUS: Versions = Versions { min: Version::V1, max: Version::V2 };
+
 /// Microseconds.
 pub(crate) type Time = u64;
 
@@ -153,9 +156,9 @@ pub(crate) struct World {
     pub(crate) snapshot_bytes: usize,
     /// The protocol versions of the release on new nodes.
     pub(crate) release: Versions,
-    /// Whether the first process of the first node is of release 2.0. The version is raised when it
-    /// has gone.
-    pub(crate) starts_at_version_1: bool,
+    /// An older release for the first process of the first node. The version is raised when it has
+    /// gone.
+    pub(crate) first_release: Option<Versions>,
     /// The share of checkpoints that a worker does not complete.
     pub(crate) failed_checkpoints_percent: u64,
     /// What a test has done to a store.
@@ -251,7 +254,7 @@ impl World {
             durable: false,
             snapshot_bytes: 20_000,
             release: Versions::SUPPORTED,
-            starts_at_version_1: false,
+            first_release: None,
             failed_checkpoints_percent: 0,
             has_damaged_store: false,
             has_run_poison: false,

@@ -14,7 +14,7 @@ use super::disk::{Disk, End};
 use super::lock_clients::SESSION_TIMEOUT;
 use super::stores::StoreThread;
 use super::workers::Worker;
-use super::{Node, OLD, SimEvent, TICK, Time, World};
+use super::{Node, SimEvent, TICK, Time, World};
 use crate::list::{LIST, List};
 
 impl World {
@@ -75,13 +75,13 @@ impl World {
         let slot = &mut self.nodes[node];
         let learner = slot.learner;
         let witness = self.witnesses.contains(&node);
-        let is_old = self.starts_at_version_1 && (node, slot.incarnation) == (0, 0);
+        let first_release = self.first_release.filter(|_| (node, slot.incarnation) == (0, 0));
         let member = Member {
             process,
             durable,
             learner,
             witness,
-            versions: if is_old { OLD } else { slot.versions },
+            versions: first_release.unwrap_or(slot.versions),
             ..Member::new(id, slot.address.clone())
         };
         slot.list = Arc::default();
