@@ -9,7 +9,6 @@ import pytest
 from hypothesis import settings
 from support import needs
 from support.cluster import Cluster
-from support.dev import Dev
 from support.frames import WorkerProcess
 from support.ledger_site import Site
 
@@ -26,13 +25,11 @@ settings.load_profile("concoord")
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Group the tests that one process of pytest-xdist runs one after the other.
 
-    Usually a file is a group. All tests that use the default ports of 127.0.0.1, as `concoord dev`
-    does, share one group. Otherwise a replica could take the port of another test's killed replica.
+    Usually a file is a group. All tests that use the default ports of 127.0.0.1 share one group.
+    Otherwise a replica could take the port of another test's killed replica.
     """
     for item in items:
-        shares_ports = item.get_closest_marker("default_ports") or (
-            getattr(item.module, "Dev", None) is Dev
-        )
+        shares_ports = item.get_closest_marker("default_ports")
         item.add_marker(pytest.mark.xdist_group("ports" if shares_ports else item.path.stem))
 
 

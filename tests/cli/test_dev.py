@@ -6,6 +6,7 @@ import doctest
 import json
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -20,6 +21,7 @@ from support.paths import ROOT
 from support.waiting import until
 
 import concoord
+from concoord._concoord import IS_PORTABLE
 from concoord.exception import RefusedError
 from concoord.proxy.jobs import Jobs
 
@@ -40,6 +42,7 @@ def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.default_ports
 @pytest.mark.pages
 def test_tutorial_works_as_written(tmp_path: Path) -> None:
     source, new_method = blocks(TUTORIAL, "python")
@@ -47,7 +50,7 @@ def test_tutorial_works_as_written(tmp_path: Path) -> None:
     file = tmp_path / "invoices.py"
     file.write_text(source)
     variables = {}
-    with Dev(tmp_path, "invoices.Invoices") as dev:
+    with Dev(tmp_path, "invoices.Invoices", ports=()) as dev:
         run_examples(before, dev, variables)
         assert dev.ask("GET", "objects/Invoices")["state"] == "2 issued, 0 unsent"
 
@@ -154,6 +157,32 @@ def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
             files = sorted(path.name for path in tmp_path.rglob("*"))
             assert files == ["invoices.py", "log", "tmp"]
         until(lambda: not processes_in(tmp_path))
+
+
+@pytest.mark.default_ports
+def test_replicas_take_the_named_port_and_the_next_free_ones(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 14901)):
+        with Dev(tmp_path, ports=["--replica-port=14900", "--etcd=14899"]) as dev:
+            assert re.findall(r":(\d+)", dev.bootstrap) == ["14900", "14902", "14903"]
+            etcd = re.search("etcd: (.*)", dev.output)[1]
+            assert re.findall(r":(\d+)", etcd) == ["14899", "14904", "14905"]
+            assert "in use" not in dev.log()
+        for port, problem in (14901, "bind to port 14901"), (65535, "3 free ports"):
+            command = [*CONCOORD, "dev", f"--replica-port={port}"]
+            result = subprocess.run(command, capture_output=True, text=True, check=False)
+            assert result.returncode == 3
+            assert re.search(f"{problem}.* --replica-port", result.stderr)
+
+
+@pytest.mark.skipif(IS_PORTABLE, reason="only Linux can reserve a port for another process")
+def test_port_stays_reserved_while_its_replica_is_dead(tmp_path: Path) -> None:
+    with Dev(tmp_path, "--etcd=0") as dev, socket.socket() as other:
+        # Unlike the replica's own port, this one has no closed connections that keep it in use.
+        port = int(re.search(r"etcd: +http://127.0.0.1:(\d+)", dev.output)[1])
+        dev.ask("POST", f"members/{dev.bootstrap.split(',')[0]}/kill")
+        until(lambda: "restarts in" in dev.log())
+        with pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", port))
 
 
 def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:

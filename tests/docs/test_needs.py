@@ -36,7 +36,6 @@ NEEDS = {
 }
 
 
-@pytest.mark.default_ports
 def test_tests_are_skipped_and_listed_if_the_path_lacks_their_programs(tmp_path: Path) -> None:
     skipped = tmp_path / "skipped"
     environment = {**os.environ, "PATH": str(tmp_path), SKIPPED_VARIABLE: str(skipped)}

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 CONCOORD = [sys.executable, "-m", "concoord"]
+ANY_PORTS = ("--port=0", "--replica-port=0")
 
 
 class Api:
@@ -54,12 +55,12 @@ class Api:
 class Dev(Api):
     """`concoord dev` in a folder, which also has its temporary files and its log."""
 
-    def __init__(self, folder: Path, *words: str, program: list[str] = CONCOORD) -> None:
+    def __init__(self, folder: Path, *words: str, program=CONCOORD, ports=ANY_PORTS) -> None:
         self.folder = folder
         (folder / "tmp").mkdir()
         with (folder / "log").open("w") as log:
             self.process = subprocess.Popen(
-                [*program, "dev", *words],
+                [*program, "dev", *ports, *words],
                 cwd=folder,
                 env={**os.environ, "TMPDIR": str(folder / "tmp")},
                 stdout=subprocess.PIPE,

@@ -13,7 +13,7 @@ use super::listen_address;
 use super::output::note;
 
 /// The ports that are tried if none is given.
-const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
+pub(crate) const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddressOptions {
@@ -115,7 +115,7 @@ fn reachable(mut listening: SocketAddr) -> SocketAddr {
 
 /// Listens on the port, or on the first free one. The listener is passed on, so that no other
 /// program can take the port in between.
-pub(crate) fn listen(ip: IpAddr, port: Option<u16>) -> Result<TcpListener, Failure> {
+fn listen(ip: IpAddr, port: Option<u16>) -> Result<TcpListener, Failure> {
     for candidate in port.map_or(PORTS, |port| port..=port) {
         match TcpListener::bind((ip, candidate)) {
             Ok(listener) => {

@@ -4,11 +4,12 @@
 
 mod dev_cluster;
 mod instructions;
+mod ports;
 mod reload;
 mod replica_process;
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,13 +27,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::dev_cluster::DevCluster;
 use self::instructions::instructions;
+use self::ports::Ports;
 use self::replica_process::ReplicaProcess;
 use super::cluster_options::BOOTSTRAP;
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say};
 use super::parse::port_or_any;
 use super::runtime::runtime;
-use super::{address_options, gateway, python, replica, upgrade};
+use super::{gateway, python, replica, upgrade};
 
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,6 +49,10 @@ pub(crate) struct Options {
     /// Loopback port of the gateway and the console [default: 8140 if it is free]
     #[arg(long, value_parser = port_or_any)]
     port: Option<u16>,
+    /// Loopback port of the first replica; the others take the next free ones. With 0, all take any
+    /// free ports [default: the first free one from 14000 on]
+    #[arg(long, value_name = "PORT", value_parser = port_or_any)]
+    replica_port: Option<u16>,
     /// Let the pages of this site use the gateway, such as `http://localhost:5173`; may be repeated
     #[arg(long, value_name = "ORIGIN")]
     allow_origin: Vec<AllowedOrigin>,
@@ -78,19 +84,24 @@ pub(crate) fn run(
         let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
         let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
         let listener = listen(options.port).await?;
+        let ports = match options.replica_port {
+            Some(port) => Ports::starting_at(port, &[], "--replica-port")?,
+            None => Ports::usual("--replica-port")?,
+        };
+        #[cfg(feature = "etcd")]
+        let etcd_ports = options.etcd.map(|it| Ports::starting_at(it, &ports.addresses, "--etcd")).transpose()?;
+        #[cfg(not(feature = "etcd"))]
+        let etcd_ports: Option<Ports> = None;
         let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;
         let cluster = Rc::new(DevCluster {
             program,
             first_classes: classes,
             python,
-            addresses: free_addresses()?,
-            #[cfg(feature = "etcd")]
-            etcd_addresses: options.etcd.map(etcd_addresses).transpose()?.unwrap_or_default(),
-            #[cfg(not(feature = "etcd"))]
-            etcd_addresses: Vec::new(),
+            addresses: ports.addresses.clone(),
+            etcd_addresses: etcd_ports.as_ref().map(|it| it.addresses.clone()).unwrap_or_default(),
             folder: folder.path().into(),
         });
-        if !cluster.has_default_address() {
+        if options.replica_port.is_none() && !cluster.has_default_address() {
             note(format!("{BOOTSTRAP} is in use. Name this cluster with -b in other commands."));
         }
         let token = create_key_and_token(&cluster.key_file())?;
@@ -190,24 +201,6 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
             Err(Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}")))
         }
     }
-}
-
-/// Returns the first three free ports from 14000 on.
-fn free_addresses() -> Result<Vec<SocketAddr>, Failure> {
-    let listeners = [(); 3].map(|()| address_options::listen(Ipv4Addr::LOCALHOST.into(), None));
-    listeners.into_iter().map(|it| it?.local_addr().map_err(Failure::failed)).collect()
-}
-
-/// Returns this port, and the next two that are free. With 0, it returns any free ports.
-#[cfg(feature = "etcd")]
-fn etcd_addresses(port: u16) -> Result<Vec<SocketAddr>, Failure> {
-    let bind = |port| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    let first = bind(port).map_err(|error| {
-        Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}. Try --etcd=PORT"))
-    })?;
-    let later = (port..u16::MAX).filter_map(|it| bind(if port == 0 { 0 } else { it + 1 }).ok());
-    let listeners: Vec<_> = [first].into_iter().chain(later).take(3).collect();
-    listeners.iter().map(|listener| listener.local_addr().map_err(Failure::failed)).collect()
 }
 
 /// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.
