@@ -6,9 +6,13 @@ use std::path::{Path, PathBuf};
 
 use concoord_test::fuzz;
 
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz").join(name)
+}
+
 fn folder(name: &str) -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz").join(name);
-    let mut all: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    let mut all: Vec<_> =
+        fs::read_dir(path(name)).unwrap().map(|file| file.unwrap().path()).collect();
     all.sort();
     all
 }
@@ -16,13 +20,12 @@ fn folder(name: &str) -> Vec<PathBuf> {
 #[test]
 fn fuzzing_corpus_passes() {
     for (name, run) in fuzz::TARGETS {
-        let corpus = folder(&format!("corpus/{name}"));
+        let corpus = fs::read_to_string(path(&format!("corpus/{name}.hex"))).unwrap();
         assert!(!corpus.is_empty(), "{name} has no corpus");
-        for file in corpus {
-            let bytes = fs::read(&file).unwrap();
+        for (number, line) in (1..).zip(corpus.lines()) {
             // Printed if the test fails.
-            eprintln!("{}", file.display());
-            run(&bytes);
+            eprintln!("fuzz/corpus/{name}.hex:{number}");
+            run(&hex::decode(line).unwrap());
         }
     }
 }
