@@ -27,6 +27,8 @@ from concoord.proxy.jobs import Jobs
 
 TUTORIAL = "docs/tutorial.md"
 ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
+ALERTS = ROOT / "deploy/monitoring/alerts.yml"
+DASHBOARD = ROOT / "deploy/monitoring/grafana.json"
 
 
 def processes_in(folder: Path) -> list[Path]:
@@ -191,15 +193,17 @@ def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:
     assert (result.returncode, result.stderr.count("concoord: ")) == (4, 1)
 
 
-def test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured(tmp_path: Path) -> None:
+@pytest.mark.long
+def test_alerts_and_dashboard_are_valid(tmp_path: Path) -> None:
     require("promtool")
-    alerts, dashboard = (ROOT / "deploy/monitoring" / it for it in ("alerts.yml", "grafana.json"))
-    panels = json.loads(dashboard.read_text())["panels"]
+    panels = json.loads(DASHBOARD.read_text())["panels"]
     queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
     rules = [{"record": f"panel{n}", "expr": query} for n, query in enumerate(queries)]
     (tmp_path / "rules").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
-    subprocess.run(["promtool", "check", "rules", alerts, tmp_path / "rules"], check=True)
+    subprocess.run(["promtool", "check", "rules", ALERTS, tmp_path / "rules"], check=True)
 
+
+def test_alerts_and_dashboard_use_metrics_that_are_measured(tmp_path: Path) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:
         leader = dev.leader()
@@ -207,7 +211,7 @@ def test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured(tmp_pa
             dev.ask("POST", f"call/Invoices/{method}", ["Ada", 1])
         with urllib.request.urlopen(f"http://{leader}/metrics") as reply:
             metrics = reply.read().decode()
-    used = set(re.findall(r"concoord_\w+", alerts.read_text() + dashboard.read_text()))
+    used = set(re.findall(r"concoord_\w+", ALERTS.read_text() + DASHBOARD.read_text()))
     assert used <= set(re.findall(r"^\w+", metrics, re.MULTILINE))
     assert '_count{class="invoices.Invoices",method="issue"} 2\n' in metrics
     assert "invented" not in metrics

@@ -21,9 +21,7 @@ NEEDS = {
     ),
     "http/test_console.py::test_console_shows_holder_waiter_load_and_lag": "chromium",
     "docs/test_deploy.py::test_rebuilt_replicas_found_no_cluster": "ip, nft",
-    "cli/test_dev.py::test_alerts_and_dashboard_are_valid_and_use_metrics_that_are_measured": (
-        "promtool"
-    ),
+    "cli/test_dev.py::test_alerts_and_dashboard_are_valid": ("promtool"),
     "http/test_gateway.py::test_examples_of_the_guide_print_what_it_shows": "curl, jq",
     "http/test_gateway.py::test_other_hosts_are_served_only_with_a_certificate": "openssl",
     "http/test_gateway.py::test_generated_typescript_client_compiles_and_runs": "npm",
@@ -36,11 +34,12 @@ NEEDS = {
 }
 
 
+@pytest.mark.long
 def test_tests_are_skipped_and_listed_if_the_path_lacks_their_programs(tmp_path: Path) -> None:
     skipped = tmp_path / "skipped"
     environment = {**os.environ, "PATH": str(tmp_path), SKIPPED_VARIABLE: str(skipped)}
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *NEEDS]
-    command += ["--basetemp", tmp_path / "tests"]
+    command += ["-m", "long or not long", "--basetemp", tmp_path / "tests"]
     subprocess.run(command, cwd=TESTS, env=environment, check=True)
     reasons = dict(line.split("\t")[::-1] for line in skipped.read_text().splitlines())
     assert reasons.keys() == NEEDS.keys()

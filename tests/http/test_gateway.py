@@ -259,6 +259,7 @@ def test_openapi_document_is_valid_and_has_the_types_of_the_class(dev: Dev) -> N
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_generated_typescript_client_compiles_and_runs(dev: Dev, tmp_path: Path) -> None:
     require("npm")
     shutil.copytree(ROOT / "examples/typescript", tmp_path, dirs_exist_ok=True)

@@ -199,6 +199,7 @@ def test_jobs_are_retried_cancelled_and_deleted(cluster, run):
     assert "misspelled" not in run().stdout
 
 
+@pytest.mark.long
 def test_gateway_has_the_metrics_of_the_queues_that_a_token_may_read(cluster):
     require("promtool")
     command = [*CONCOORD, "key", "client", "prometheus", "--read", "Jobs/measured*"]

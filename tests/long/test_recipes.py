@@ -32,7 +32,7 @@ from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
 
-pytestmark = [pytest.mark.pages, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.long, pytest.mark.pages, pytest.mark.timeout(120)]
 
 ADDRESS = "127.0.0.1:14000"
 

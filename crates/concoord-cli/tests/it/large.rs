@@ -140,7 +140,7 @@ fn client_that_does_not_read_uses_little_memory_and_delays_no_other() {
 
 /// 270 values of the maximum size, more than a gibibyte in total.
 #[test]
-#[ignore = "it belongs to `make test-slow`"]
+#[ignore = "it belongs to `make test-long`"]
 fn replica_joins_and_backup_works_with_a_state_beyond_one_gibibyte() {
     let host = Host::new();
     let replica = host.start(&[]);

@@ -10,6 +10,7 @@ use crate::http::ask;
 use crate::processes::{Host, bootstrap, client, concoord};
 
 #[test]
+#[ignore = "it needs promtool, and belongs to `make test-long`"]
 fn promtool_accepts_the_metrics() {
     if lacks(&[Need::Program("promtool")]) {
         return;

@@ -209,6 +209,7 @@ impl Drop for Unbound {
 }
 
 #[test]
+#[ignore = "it needs unbound, and belongs to `make test-long`"]
 fn replaced_replicas_are_found_through_a_recursive_resolver() {
     if lacks(&[Need::Root, Need::Program("unbound")]) {
         return;

@@ -16,6 +16,7 @@ fn tests_are_skipped_and_listed_if_the_path_lacks_their_programs() {
     let skipped = folder.path().join("skipped");
     let output = Command::new(env::current_exe().unwrap())
         .args(["nameserver::", "monitoring::promtool", "through_a_recursive_resolver"])
+        .arg("--include-ignored")
         .env("PATH", folder.path())
         .env(SKIPPED_VARIABLE, &skipped)
         .env("RUST_TEST_THREADS", "2")
@@ -34,9 +35,9 @@ fn tests_are_skipped_and_listed_if_the_path_lacks_their_programs() {
 
 #[test]
 fn programs_of_tests_are_declared_and_get_installed() {
-    let installed = text("scripts/programs.txt");
+    let installed = text("scripts/requirements/test.apt") + &text("scripts/requirements/long.apt");
     let mut tests = files(&["crates"], ".rs");
-    // `scripts/test` checks the programs of the torture test.
+    // `tests/long/torture` checks the programs of the torture test.
     tests.retain(|file| file.contains("/tests/") && !file.contains("/torture/"));
     for file in tests {
         let text = text(&file);
@@ -47,7 +48,7 @@ fn programs_of_tests_are_declared_and_get_installed() {
         let declared = arguments_of("Program");
         for program in &declared {
             let is_listed = installed.contains(&format!("\n{program} "));
-            assert!(is_listed, "{file} needs {program}: add it to scripts/programs.txt");
+            assert!(is_listed, "{file} needs {program}: add it to scripts/requirements");
         }
         for program in arguments_of("Command::new") {
             let is_declared = match program {

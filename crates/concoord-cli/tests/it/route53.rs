@@ -55,6 +55,7 @@ fn services(moto: &Moto, zone: &str) -> (Vec<String>, Option<String>) {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn records_follow_the_view_and_the_leader() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -109,6 +110,7 @@ fn records_follow_the_view_and_the_leader() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn alias_at_the_domain_does_not_prevent_other_records() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -121,6 +123,7 @@ fn alias_at_the_domain_does_not_prevent_other_records() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn follower_updates_the_records_if_the_leader_does_not() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -139,6 +142,7 @@ fn follower_updates_the_records_if_the_leader_does_not() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn server_needs_a_trusted_certificate_and_may_be_behind_a_proxy() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
@@ -160,6 +164,7 @@ fn server_needs_a_trusted_certificate_and_may_be_behind_a_proxy() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn hosted_zone_has_the_longest_matching_name_unless_it_is_given() {
     let Some(moto) = Moto::start() else { return };
     let (zone, other) = (moto.zone(DOMAIN), moto.zone("other.example"));
@@ -180,6 +185,7 @@ fn hosted_zone_has_the_longest_matching_name_unless_it_is_given() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn private_zone_that_hides_the_public_one_needs_a_choice() {
     let Some(moto) = Moto::start() else { return };
     let host = Host::with(environment(moto.address));
@@ -199,6 +205,7 @@ fn private_zone_that_hides_the_public_one_needs_a_choice() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn domain_at_or_below_a_delegation_is_refused() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone("org.example");
@@ -220,6 +227,7 @@ fn domain_at_or_below_a_delegation_is_refused() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn cluster_keeps_its_records_up_to_date_and_warns_if_they_are_hidden() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -292,6 +300,7 @@ fn proxy_to_moto(
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn temporary_errors_are_retried_with_growing_pauses() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -317,6 +326,7 @@ fn temporary_errors_are_retried_with_growing_pauses() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn late_batch_does_not_undo_the_records_of_the_next_leader() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);
@@ -351,6 +361,7 @@ fn late_batch_does_not_undo_the_records_of_the_next_leader() {
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn signatures_match_those_of_botocore() {
     let (Some(moto), Some(python)) = (Moto::start(), python()) else { return };
     moto.zone(DOMAIN);

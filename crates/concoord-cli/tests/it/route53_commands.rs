@@ -34,6 +34,7 @@ fn with(mut env: Vec<(String, String)>, more: &[(&str, &str)]) -> Vec<(String, S
 }
 
 #[test]
+#[ignore = "it needs moto, and belongs to `make test-long`"]
 fn records_are_compared_written_and_deleted() {
     let Some(moto) = Moto::start() else { return };
     let zone = moto.zone(DOMAIN);

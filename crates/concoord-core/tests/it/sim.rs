@@ -13,8 +13,11 @@ use crate::world::{OLD, PREVIOUS, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
-/// The default number of runs.
-const SEEDS: u64 = 250;
+/// The default number of runs. `make test-long` has many more.
+const SEEDS: u64 = 25;
+
+/// In so many runs, each expected event happens.
+const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one
 /// never did, because a fault that never occurs tests nothing.
@@ -44,7 +47,7 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
                         Err(panic) => {
                             failed.store(true, Ordering::Relaxed);
                             eprintln!(
-                                "repeat: SIM_SEED={seed} cargo test -p concoord-core --test it {name}"
+                                "repeat: SIM_SEED={seed} cargo test --workspace --test it {name}"
                             );
                             std::panic::resume_unwind(panic);
                         }
@@ -58,7 +61,7 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
     for (what, count) in &all {
         eprintln!("{count:>10}  {what}");
     }
-    if seeds.end - seeds.start >= SEEDS {
+    if seeds.end - seeds.start >= SEEDS_FOR_ALL_EVENTS {
         for what in expected {
             assert!(all.contains_key(what), "no run had the event: {what}");
         }
@@ -379,7 +382,7 @@ pub(crate) fn lock_faults(seed: u64) -> World {
 fn stalled_waiter_does_not_rely_on_a_late_token() {
     let is_late =
         |seed| lock_faults(seed).counts().contains_key("token received after its successor");
-    assert!((0..SEEDS).any(is_late));
+    assert!((0..SEEDS_FOR_ALL_EVENTS).any(is_late));
 }
 
 /// The same as `lock_histories_survive_faults`, with disks.
