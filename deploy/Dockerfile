@@ -6,8 +6,8 @@ WORKDIR /source
 COPY Cargo.toml Cargo.lock pyproject.toml README.md LICENSE ./
 COPY crates crates
 COPY examples examples
-COPY scripts/notices.py scripts/
-RUN python3 scripts/notices.py >LICENSE-THIRD-PARTY && pip wheel . --no-deps --wheel-dir /wheels
+COPY scripts/lib/notices.py scripts/lib/
+RUN python3 scripts/lib/notices.py >LICENSE-THIRD-PARTY && pip wheel . --no-deps --wheel-dir /wheels
 
 FROM python:3.13-slim-bookworm
 RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl

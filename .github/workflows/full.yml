@@ -36,7 +36,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # `make test-from-2.0` builds a commit of the history.
+          # `make test-long` builds commits of the history.
           fetch-depth: 0
       # The checkout belongs to the user outside of the container.
       - run: git config --global --add safe.directory "$PWD"

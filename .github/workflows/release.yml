@@ -120,6 +120,6 @@ jobs:
       - id: auth
         uses: rust-lang/crates-io-auth-action@v1
       # The job `package` has built the crates, so no build script of a dependency sees the token.
-      - run: python3 scripts/publish_crates.py
+      - run: python3 scripts/lib/publish_crates.py
         env:
           CARGO_REGISTRY_TOKEN: ${{ steps.auth.outputs.token }}

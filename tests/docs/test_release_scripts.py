@@ -17,7 +17,7 @@ def test_notices_have_each_text_once_with_its_crates(tmp_path):
         manifest = tmp_path / name / "Cargo.toml"
         return {"name": name, "version": "1.0.0", "license": licence, "manifest_path": manifest}
 
-    notices = runpy.run_path(str(ROOT / "scripts/notices.py"))["notices"]
+    notices = runpy.run_path(str(ROOT / "scripts/lib/notices.py"))["notices"]
     text = notices(
         [
             crate("a", "MIT", {"LICENSE-MIT": "shared", "c/COPYING": "bundled", "lib.rs": "code"}),
@@ -52,5 +52,5 @@ def test_publishing_skips_what_exists_and_waits_at_the_limit(monkeypatch):
     monkeypatch.setattr(subprocess, "run", run)
     monkeypatch.setattr(time, "sleep", steps.append)
     with pytest.raises(SystemExit, match="denied"):
-        runpy.run_path(str(ROOT / "scripts/publish_crates.py"), run_name="__main__")
+        runpy.run_path(str(ROOT / "scripts/lib/publish_crates.py"), run_name="__main__")
     assert steps == ["a", "b", 600, "b", "c"]

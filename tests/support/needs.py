@@ -1,6 +1,6 @@
 """Skips a test if this machine lacks something that the test needs.
 
-A test calls `require` before it uses root or a program of `scripts/programs.txt`. Until then, a
+A test calls `require` before it uses root or a program of `scripts/requirements`. Until then, a
 script that fails hides the program. So a forgotten call also fails on a machine with all programs.
 """
 
@@ -19,8 +19,13 @@ from support.paths import ROOT
 SKIPPED_VARIABLE = "CONCOORD_TEST_SKIPPED"
 """Names the file that gets a line for each skipped test. `scripts/test` prints it at its end."""
 
-_LINES = (ROOT / "scripts/programs.txt").read_text().splitlines()
-_LISTED = {line.split()[0] for line in _LINES if line and not line.startswith("#")}
+
+def _programs(name: str) -> set[str]:
+    lines = (ROOT / f"scripts/requirements/{name}.apt").read_text().splitlines()
+    return {line.split()[0] for line in lines if line and not line.startswith("#")}
+
+
+_LISTED = _programs("test") | _programs("long")
 
 # `root` stands for unshare and mount.
 _HIDDEN = {name for name in _LISTED if not name.startswith("/")} - {"unshare", "mount"}
@@ -29,8 +34,8 @@ _stand_ins: dict[str, Path] = {}
 
 
 def require(*needs: str) -> None:
-    """Skip the test unless the machine has `root`, or these entries of `scripts/programs.txt`."""
-    assert set(needs) <= {"root", *_LISTED}, f"add {needs} to scripts/programs.txt"
+    """Skip the test unless the machine has `root`, or these programs of `scripts/requirements`."""
+    assert set(needs) <= {"root", *_LISTED}, f"add {needs} to a list in scripts/requirements"
     for need in needs:
         if stand_in := _stand_ins.pop(need, None):
             stand_in.unlink()

@@ -15,7 +15,7 @@ pub const SKIPPED_VARIABLE: &str = "CONCOORD_TEST_SKIPPED";
 /// Something that not every machine with Rust, a C compiler and Python has.
 #[derive(Clone, Copy, Debug)]
 pub enum Need {
-    /// A program on the `PATH`. `scripts/programs.txt` must list it.
+    /// A program on the `PATH`. A list in `scripts/requirements` must have it.
     Program(&'static str),
     /// Root, with the right to mount file systems. Root in a container often lacks that right.
     Root,

@@ -19,8 +19,8 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn is_ours(word: &str) -> bool {
-    ["crates/", "docs/", "scripts/", "benches/", ".ci/"].iter().any(|top| word.starts_with(top))
-        || ["docs", "scripts", "benches"].contains(&word)
+    let top = word.split('/').next().unwrap_or_default();
+    ["crates", "docs", "scripts", "benches", "tests", ".ci"].contains(&top)
 }
 
 /// The files to which links lead, without other sites and anchors.

@@ -233,7 +233,7 @@ fn repeat_command(run: &Run) -> String {
     let durable = if run.durable { " --durable" } else { "" };
     let (seconds, seed) = (run.seconds, run.seed);
     format!(
-        "scripts/torture --fault {fault} --kind {kind} --seconds {seconds} --seed {seed}{durable}"
+        "tests/long/torture --fault {fault} --kind {kind} --seconds {seconds} --seed {seed}{durable}"
     )
 }
 

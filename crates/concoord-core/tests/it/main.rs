@@ -18,7 +18,7 @@ mod hosted_replica;
 mod list;
 mod logged_notices;
 mod member_changes;
-#[cfg(false)] // `scripts/planted` enables it.
+#[cfg(false)] // `tests/long/planted` enables it.
 mod planted;
 mod regressions;
 mod released_messages;

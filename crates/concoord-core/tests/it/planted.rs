@@ -1,4 +1,4 @@
-//! Bugs that `scripts/planted` adds to a copy of the core. The checks of the simulation must find
+//! Bugs that `tests/long/planted` adds to a copy of the core. The checks of the simulation must find
 //! each of them. `--nocapture` prints a table of the seeds and the checks that found them.
 
 use std::any::Any;

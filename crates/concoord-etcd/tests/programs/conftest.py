@@ -1,4 +1,4 @@
-"""Tests with outside programs. `scripts/test-etcd` installs these and runs the tests."""
+"""Tests with outside programs. `tests/long/etcd` installs these and runs the tests."""
 
 import pytest
 from servers import Cluster, Etcd, Processes

@@ -11,7 +11,7 @@ import sys
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 PAUSE_S = 600
 """After five new crates, crates.io accepts one in ten minutes."""
 

@@ -125,12 +125,14 @@ def main() -> None:
     print(
         f"""
 {BOLD}Try next{PLAIN}
-  source .venv/bin/activate
+  source target/demo/venv/bin/activate
   concoord replica -o {COUNTER} -a 127.0.0.1 -p 14000
   concoord call increment          # in another terminal
   concoord status
-  concoord bench --spawn 3         # how fast is it here?
-  less docs/guide/class.md         # a class of your own, replicated"""
+  less docs/guide/class.md         # a class of your own, replicated
+
+This build is not optimized, and lacks `concoord dev`, the gateway, DNS and etcd's API.
+`pip install .` builds all of ConCoord."""
     )
 
 

@@ -2,7 +2,7 @@
 
 maturin copies each file named `LICENSE*` in the root into the wheel:
 
-    python3 scripts/notices.py >LICENSE-THIRD-PARTY
+    python3 scripts/lib/notices.py >LICENSE-THIRD-PARTY
 """
 
 import json
@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 NOTICE_NAME = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
 INTRODUCTION = """\
 ConCoord contains the standard library of Rust, and the crates below. Each text follows the crates

@@ -1,0 +1,101 @@
+# How the steps of `scripts/test` run: selected by name, timed, and some in the background.
+# shellcheck shell=bash
+
+# Parts of the names of the steps to run. If it is empty, all run.
+selected=()
+# The command that runs a step again, without the name of the step.
+again=scripts/test
+job=
+notes=$(mktemp -d)
+trap 'end_background; rm -rf "$notes"' EXIT
+touch "$notes"/{steps,output,skipped}
+# Each skipped test appends a line to this file: the reason, a tab, and its name.
+export CONCOORD_TEST_SKIPPED="$notes/skipped"
+
+is_selected() {
+    ((!${#selected[@]})) || grep -qF -- "$(printf '%s\n' "${selected[@]}")" <<<"$1"
+}
+
+step() {
+    local name=$1 start=$EPOCHSECONDS
+    shift
+    is_selected "$name" || return 0
+    # Report a failure in the background early.
+    if [[ -n $job ]] && ! kill -0 "$job" 2>/dev/null; then
+        await_background
+    fi
+    printf '\n== %s: %s\n' "$name" "$*"
+    # A pipeline would also wait for processes that a test has left behind.
+    "$@" > >(tee -a "$notes/output") || {
+        sleep 1 # for the last output of tee
+        printf '\n%s failed; again with: %s\n' "$name" "$again $name" >&2
+        exit 1
+    }
+    printf '%5d s  %s%s\n' $((EPOCHSECONDS - start)) "$name" "${remark-}" >>"$notes/steps"
+}
+
+skip() {
+    if is_selected "$1"; then
+        printf '%s\t%s\n' "$2" "$1" >>"$notes/skipped"
+    fi
+}
+
+# Runs a function beside the following steps. Its output appears when it has ended.
+in_background() {
+    job_name=$1
+    # With job control it gets its own process group, which can be ended as a whole.
+    set -m
+    (
+        set +m
+        job= remark=' (in the background)'
+        # At the lowest priority, the checks delay no test.
+        [[ $1 == install ]] || renice -n 19 -p $BASHPID >/dev/null
+        "$1"
+    ) </dev/null &>"$notes/background" &
+    job=$!
+    set +m
+}
+
+await_background() {
+    [[ -n $job ]] || return 0
+    local status=0
+    wait "$job" || status=$?
+    job=
+    cat "$notes/background"
+    ((status == 0)) || exit "$status"
+}
+
+end_background() {
+    [[ -n $job ]] || return 0
+    if [[ $job_name == install ]]; then
+        # A killed dpkg would leave packages half installed.
+        echo 'waiting for the installation to end' >&2
+        wait "$job" || true
+    else
+        kill -- "-$job" 2>/dev/null || true
+    fi
+}
+
+summary() {
+    if [[ ! -s $notes/steps && ! -s $notes/skipped ]]; then
+        echo "no step matches: $again ${selected[*]}" >&2
+        exit 2
+    fi
+    local slowest
+    slowest=$(sed -nE -e 's/^test (.*) \.\.\. ok <([0-9]+)\.[0-9]+s>$/\2 \1/p' \
+        -e 's/^([0-9]+)\.[0-9]+s call +(.*\/)?([^/]+\.py::[^@]*).*/\1 \3/p' "$notes/output" |
+        sort -rn | awk 'NR <= 20 { printf "%5d s  %s\n", $1, $2 }')
+    [[ -z $slowest ]] || printf '\nThe slowest tests:\n%s\n' "$slowest"
+    printf '\nThe steps:\n%s\n%5d s  in total\n' "$(<"$notes/steps")" $SECONDS
+    if [[ -s $notes/skipped ]]; then
+        printf '\nSkipped:\n'
+        sort -u "$notes/skipped" |
+            awk -F '\t' '$1 != reason { reason = $1; print "  " $1 } { print "      " $2 }'
+    fi
+    if [[ -n ${CI-} ]] && ((EUID == 0)) && hash apt-get 2>/dev/null &&
+        grep -q '^needs ' "$notes/skipped"; then
+        printf '\nIn CI, as root on Debian, each test must get what it needs.\n' >&2
+        exit 1
+    fi
+    printf '\nAll good.\n'
+}
