@@ -64,11 +64,13 @@
 // replicated state. The server decides only who may talk to it (`access`).
 
 mod access;
+pub mod config;
 mod fail_point;
 mod history;
 mod task;
 
-// The hidden items are for the command `concoord` and for tests. They may change in any release.
+// The hidden items are for the command `concoord` and for tests. They may change in any release,
+// except for `run`, `runtime` and their errors, which programs use with `config`.
 #[doc(hidden)]
 pub mod date;
 #[doc(hidden)]
@@ -98,6 +100,8 @@ pub use node::local_replica::{FrontEndLink, LocalReplica};
 pub use node::node_config::NodeConfig;
 pub use node::node_error::NodeError;
 pub use node::node_thread::Node;
+#[doc(inline)]
+pub use observe::logging;
 #[doc(hidden)]
 pub use {
     history::HISTORY_BYTES_MIN,

@@ -75,10 +75,11 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// Outside a [`LocalRuntime`] or `LocalSet`. [`runtime`] creates a suitable runtime.
 pub async fn run(
     listener: TcpListener,
-    mut config: ReplicaConfig,
+    config: impl Into<ReplicaConfig>,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
+    let mut config: ReplicaConfig = config.into();
     config.check()?;
     if let Some(backup) = &config.restore {
         let added = local_code::add_classes_of(backup, &mut config.object);

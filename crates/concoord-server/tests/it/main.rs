@@ -9,5 +9,6 @@ mod embedded_classes;
 mod event_readers;
 mod life_cycle;
 mod local_clients;
+mod release_2_0;
 mod site;
 mod transactions;
