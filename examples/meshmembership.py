@@ -2,6 +2,8 @@
 
 import math
 import time
+from collections.abc import Hashable
+from numbers import Number
 from typing import Any
 
 import concoord
@@ -21,8 +23,11 @@ class Group:
         self.epoch = 0
         self.members: list[Any] = []
         self.votes: dict[Any, set[int]] = {}
-        self.waiting: dict[Any, int | None] = {}
-        """The parked calls of `wait`, each with its number from `call_when_lost`."""
+        self.waiting: Any = {}
+        """The parked calls of `wait`, each with its number from `call_when_lost`.
+
+        It is a list, as in release 2.0, after a unit test has passed a stand-in for a command.
+        """
         self.deadlines: dict[Any, int] = {}
         """Those with a timeout, each with its number from `call_later`."""
         self.owners: dict[Any, tuple[int, int | None]] = {}
@@ -58,6 +63,11 @@ class Group:
 
     def forget(self, command: Any) -> None:
         """Forget a call of `wait`, if it is one of this group."""
+        if isinstance(self.waiting, list):
+            self.waiting = [each for each in self.waiting if each != command]
+            return
+        if not isinstance(command, Hashable):
+            return
         for number in self.waiting.pop(command, None), self.deadlines.pop(command, None):
             if number is not None:
                 concoord.cancel_later(number)
@@ -135,8 +145,11 @@ class MeshMembership:
 
         `BlockingReturn(True)` makes the caller wait. After `wake`, its call returns True.
         """
-        if isinstance(timeout, tuple):  # a class for release 2.0 passes its command here
-            timeout, _concoord_command = None, timeout
+        is_stand_in = not isinstance(_concoord_command, Hashable)
+        is_timeout = timeout is None or timeout is OMITTED or isinstance(timeout, Number)
+        if isinstance(timeout, tuple) or (_concoord_command is None and not is_timeout):
+            # Code for release 2.0 passes its command here.
+            timeout, _concoord_command, is_stand_in = None, timeout, not isinstance(timeout, tuple)
         seconds = math.inf if timeout is None or timeout is OMITTED else timeout
         group = self.groups[gname]
         while len(group.members) < group.minsize:
@@ -146,7 +159,10 @@ class MeshMembership:
                 if seconds != math.inf:
                     timer = concoord.call_later(seconds, "_time_out", _concoord_command)
                     group.deadlines[_concoord_command] = timer
-                group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)
+                if is_stand_in or isinstance(group.waiting, list):
+                    group.waiting = [*group.waiting, _concoord_command]
+                else:
+                    group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)
                 raise BlockingReturn(True)
             # A local object waits for other threads.
             time.sleep(0.01)  # concoord: ignore
@@ -164,6 +180,9 @@ class MeshMembership:
 
     def __concoord_lost__(self, session: int) -> None:
         """Take the place of `call_when_lost` in a cluster that has the version of release 2.0."""
+        for group in self.groups.values():
+            for command in [each for each in group.waiting if each.client.session == session]:
+                group.forget(command)
         self._lost(session)
 
     __concoord_lost__.replaced_by = "_watch_sessions"  # type: ignore[attr-defined]
@@ -225,5 +244,5 @@ def _call_when_lost(session: int, method: str, argument: object) -> int | None:
     try:
         return concoord.call_when_lost(session, method, argument)
     except (AttributeError, RuntimeError):
-        # The cluster has the version of release 2.0. It forgets a call when the group wakes it.
+        # The cluster has the version of release 2.0. It calls `__concoord_lost__` instead.
         return None
