@@ -61,12 +61,6 @@ def test_wrong_arguments_are_named():
         Schedule(NOWHERE, every=1, timezone=None)
 
 
-def test_time_of_an_expiry_is_not_dropped():
-    run("key", "show")
-    errors = run("key", "client", "web", "--expires", "2099-06-01T08:00:00", fails=True)
-    assert "at the end of a day" in errors
-
-
 def test_path_of_a_token_may_have_an_ampersand(address):
     Path("R&D").mkdir()
     run("key", "client", "web", "--call", "*", "-o", "R&D/web")

@@ -21,10 +21,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use jiff::Timestamp;
-use jiff::civil::Date;
-use jiff::tz::TimeZone;
 use thiserror::Error;
 
+use crate::expiry::Expiry;
 use crate::rights::{Right, Rights, quote};
 
 /// Maximum bytes of the name of a client or operator.
@@ -45,8 +44,8 @@ pub enum Identity {
         rights: Rights,
         /// When the token was created. Without it, any revocation of the name applies.
         issued: Option<Timestamp>,
-        /// The last day on which the token is valid, in UTC.
-        until: Option<Date>,
+        /// When the token expires.
+        until: Option<Expiry>,
     },
 }
 
@@ -109,8 +108,7 @@ impl Identity {
     /// Returns whether the token has expired.
     #[must_use]
     pub fn has_expired(&self, now: Timestamp) -> bool {
-        let today = TimeZone::UTC.to_datetime(now).date();
-        matches!(self, Self::Client { until: Some(until), .. } if today > *until)
+        matches!(self, Self::Client { until: Some(until), .. } if until.has_passed(now))
     }
 
     /// Returns whether a revocation of the client's name at that time applies to this token.
@@ -124,13 +122,19 @@ impl Identity {
 }
 
 /// Returns the command that creates a token with the same rights and one more.
-fn command(name: &str, rights: &Rights, until: Option<Date>, right: Right, object: &str) -> String {
+fn command(
+    name: &str,
+    rights: &Rights,
+    until: Option<Expiry>,
+    right: Right,
+    object: &str,
+) -> String {
     let mut command = format!("concoord key client {name}");
     for (right, pattern) in rights.iter() {
         command += &format!(" --{} '{pattern}'", right.name());
     }
     command += &format!(" --{} '{object}.*'", right.name());
-    command.extend(until.map(|day| format!(" --expires {day}")));
+    command.extend(until.map(|until| format!(" --expires {until}")));
     command + " -o FILE"
 }
 

@@ -24,6 +24,7 @@
 
 mod channel;
 mod credentials;
+mod expiry;
 mod identity;
 mod key;
 mod key_file;
@@ -37,6 +38,7 @@ mod user;
 
 pub use channel::Channel;
 pub use credentials::{Credentials, KEY_FILE_VARIABLE, contains_secret};
+pub use expiry::Expiry;
 pub use identity::{Identity, IdentityError, MissingRight};
 pub use key::{ClusterKey, KeyError, KeyRing, PublicKey};
 pub use key_file::{KeyFileError, KeyStore, Place, read_key, write_token};

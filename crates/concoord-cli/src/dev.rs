@@ -183,6 +183,7 @@ async fn serve(
         origins: origins.into(),
         timeout: CALL_TIMEOUT,
         idle_timeout: gateway::IDLE_TIMEOUT,
+        compat: concoord_os::Compat::from_env().map_err(Failure::usage)?,
         faults: Some(FaultInjection { token, inject }),
     };
     match tokio::join!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use concoord_gateway::{AllowedOrigin, Certificate, GatewayConfig};
+use concoord_gateway::{AllowedOrigin, Certificate, Compat, GatewayConfig};
 use concoord_server::observe::logging;
 use tokio::net::TcpListener;
 
@@ -55,7 +55,7 @@ pub(crate) struct Options {
     idle_timeout: Option<Duration>,
 }
 
-pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
     let files = options.tls_cert.as_ref().zip(options.tls_key.as_ref());
     let certificate = files.map(|(chain, key)| Certificate::load(chain, key));
     let certificate = certificate.transpose().map_err(Failure::usage)?;
@@ -73,6 +73,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         origins: options.allow_origin.clone(),
         timeout: options.timeout,
         idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
+        compat,
         faults: None,
     };
     logging::start(false, None, "gateway").map_err(Failure::usage)?;

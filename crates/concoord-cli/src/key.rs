@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use concoord::{Arguments, Client, Options as ClientOptions, status_of};
 use concoord_auth::{
-    ClusterKey, Credentials, Identity, KeyFileError, KeyStore, Pattern, Place, Right, Rights,
-    Token, TokenError, read_key, write_token,
+    ClusterKey, Credentials, Expiry, Identity, KeyFileError, KeyStore, Pattern, Place, Right,
+    Rights, Token, TokenError, read_key, write_token,
 };
-use concoord_os::{Destination, unpadded};
+use concoord_os::{Compat, Destination, unpadded};
 use concoord_protocol::address::Address;
 use concoord_protocol::builtin;
 use concoord_protocol::message::{KeyChange, Request};
@@ -19,13 +19,13 @@ use concoord_protocol::view::Member;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::net::own_address::local_address;
 use jiff::Timestamp;
-use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
 use super::exit::{Exit, Failure};
 use super::output::{note, say, say_result};
+use super::parse::file_or_stream;
 use super::{admin, member_statuses};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -91,9 +91,10 @@ pub(crate) struct NewToken {
     /// Allow reading and writing them; '' means all keys
     #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     write_keys: Vec<String>,
-    /// Days of validity, such as 90d, or the last valid day in UTC, such as 2030-06-01 [default: never]
-    #[arg(long, value_name = "WHEN", value_parser = last_day)]
-    expires: Option<Date>,
+    /// How long it is valid, such as 90d; or its last day or its end in UTC, such as 2030-06-01 or
+    /// 2030-06-01T08:00 [default: never]
+    #[arg(long, value_name = "WHEN")]
+    expires: Option<String>,
     /// Write the token to this file, which only its owner can read; - prints it [default: -]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -101,12 +102,12 @@ pub(crate) struct NewToken {
     key: KeyOption,
 }
 
-pub(crate) fn run(command: &Command) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command, compat: Compat) -> Result<(), Failure> {
     match command {
         Command::Show(key) => show(&key.credentials().path()),
         Command::Add(key) => add(&key.credentials().path()),
         Command::List { key, json } => list(&key.credentials().path(), *json),
-        Command::Client(options) => create_token(options),
+        Command::Client(options) => create_token(options, compat),
         Command::Revoke { name, cluster } => revoke(name, cluster),
         Command::Rotate(cluster) => rotate(cluster),
         Command::Remove { id, cluster } => remove(&id.to_lowercase(), cluster),
@@ -159,8 +160,13 @@ fn key_prefix(text: &str) -> Result<String, &'static str> {
     Ok(text.into())
 }
 
-fn create_token(options: &NewToken) -> Result<(), Failure> {
+fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
     let NewToken { name, read, call, admin, read_keys, write_keys, expires, output, key } = options;
+    let until =
+        expires.as_deref().map(|text| expiry(text, Timestamp::now(), compat)).transpose()?;
+    if matches!(until, Some(Expiry::At(_))) {
+        note("Note: replicas before release 2.2 refuse a token that expires at a time of day.");
+    }
     let mut rights = Rights::default();
     for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
         for pattern in patterns {
@@ -179,11 +185,15 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
         note("Without --read, --call or --admin, this token allows only `concoord status`.");
     }
     let issued = Some(timestamp(wall_ms()));
-    let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
+    let identity = Identity::Client { name: name.clone(), rights, issued, until };
     let keys = KeyStore::load(&key.credentials().path())?;
     let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
     let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
-    match output.as_deref().filter(|path| !is_printed(path)) {
+    match output
+        .as_deref()
+        .map(|path| file_or_stream(path, compat))
+        .filter(|path| !is_printed(path))
+    {
         Some(path) => {
             write_token(path, &token)?;
             note(format!("{}: {identity}", path.display()));
@@ -214,23 +224,24 @@ fn unexpected_meaning(pattern: &str) -> Option<String> {
     })
 }
 
-/// Parses `90d` or `2030-06-01`.
-fn last_day(text: &str) -> Result<Date, &'static str> {
-    let today = TimeZone::UTC.to_datetime(Timestamp::now()).date();
+/// Parses the value of `--expires`. Whole days, such as `90d`, last until the end of a day.
+fn expiry(text: &str, now: Timestamp, compat: Compat) -> Result<Expiry, Failure> {
     let text = unpadded(text);
-    // A `Date` would silently drop a part of a day, and a time that follows the date.
-    let (day, has_time) = match concoord_os::parse_duration(text) {
-        Some(valid) => (today.checked_add(valid), valid.as_nanos() % DAY.as_nanos() > 0),
-        None => (text.parse(), text.contains(['T', 't', ' '])),
+    let expiry: Result<Expiry, jiff::Error> = match concoord_os::parse_duration(text) {
+        Some(valid) if valid.as_nanos() % DAY.as_nanos() > 0 => {
+            now.checked_add(valid).map(Expiry::At)
+        }
+        Some(days) => TimeZone::UTC.to_datetime(now).date().checked_add(days).map(Expiry::EndOf),
+        // Release 2.0 drops a time that follows the date.
+        None if compat == Compat::V2_0 => text.parse().map(Expiry::EndOf).or_else(|_| text.parse()),
+        None => text.parse(),
     };
-    match day {
-        Ok(_) if has_time => Err(
-            "a token expires at the end of a day in UTC: write whole days such as 90d, or a date \
-             without a time",
-        ),
-        Ok(day) if day >= today => Ok(day),
-        _ => Err("write a number of days such as 90d, or a future date such as 2030-06-01"),
-    }
+    expiry.ok().filter(|expiry| !expiry.has_passed(now)).ok_or_else(|| {
+        Failure::usage(format!(
+            "invalid value {text:?} for --expires: write a number of days such as 90d, or a future \
+             date such as 2030-06-01 or 2030-06-01T08:00, in UTC"
+        ))
+    })
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
@@ -363,15 +374,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_expires_after_whole_days() {
-        assert_eq!(last_day("2099-06-01\r"), Ok(Date::constant(2099, 6, 1)));
-        assert!(last_day("0d").unwrap() < last_day("48h").unwrap());
-        assert!(last_day("13d").unwrap() < last_day("2w").unwrap());
-        for text in ["2099-06-01T08:00:00", "2099-06-01 08:00", "12h", "1.5d"] {
-            assert!(last_day(text).unwrap_err().contains("at the end of a day"), "{text}");
+    fn token_expires_after_whole_days_or_at_a_time() {
+        let parse = |text| expiry(text, "2030-01-01T10:00:00Z".parse().unwrap(), Compat::V2_1);
+        for (text, expected) in [
+            ("2099-06-01\r", "2099-06-01"),
+            ("0d", "2030-01-01"),
+            ("48h", "2030-01-03"),
+            ("2w", "2030-01-15"),
+            ("1.5d", "2030-01-02T22:00:00Z"),
+            ("2099-06-01T08:00:00", "2099-06-01T08:00:00Z"),
+        ] {
+            assert_eq!(parse(text).unwrap().to_string(), expected);
         }
-        for text in ["90", "2001-01-01", "01/06/2099", "9999999d"] {
-            assert!(last_day(text).unwrap_err().contains("future date"), "{text}");
+        for text in ["90", "2001-01-01", "2030-01-01T09:00", "01/06/2099", "9999999d"] {
+            assert!(parse(text).unwrap_err().message.contains("future date"), "{text}");
         }
     }
 

@@ -70,6 +70,7 @@ use std::path::PathBuf;
 use clap::error::ContextValue;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use concoord_auth::contains_secret;
+use concoord_os::Compat;
 use concoord_server::observe::escape;
 use exit::{EXIT_CODES, Failure};
 use output::note;
@@ -248,6 +249,11 @@ fn run(
     python: Option<PathBuf>,
 ) -> Result<u8, Failure> {
     let own_program = || bench::program(script, python.as_deref());
+    let compat = if matches!(program.command, Some(Command::Replica(_))) {
+        Compat::default()
+    } else {
+        Compat::from_env().map_err(Failure::usage)?
+    };
     match program.command {
         Some(Command::Lock(options)) => return lock::lock(&options, &own_program()?),
         Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
@@ -257,7 +263,7 @@ fn run(
         #[cfg(feature = "gateway")]
         Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
         #[cfg(feature = "gateway")]
-        Some(Command::Gateway(options)) => gateway::run(&options),
+        Some(Command::Gateway(options)) => gateway::run(&options, compat),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Status(options)) => status::run(&options),
@@ -265,16 +271,16 @@ fn run(
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Export(options)) => export::run(&options),
-        Some(Command::Call(options)) => call::run(&options),
+        Some(Command::Call(options)) => call::run(&options, compat),
         Some(Command::Classes(options)) => classes::run(&options),
-        Some(Command::Objects(options)) => objects::run(&options),
+        Some(Command::Objects(options)) => objects::run(&options, compat),
         Some(Command::Locks(options)) => locks::run(&options),
         Some(Command::Worker(options)) => Err(worker::run(&options, python)),
         Some(Command::Jobs(options)) => jobs::run(&options),
-        Some(Command::Snapshot(command)) => snapshot::run(&command, python),
+        Some(Command::Snapshot(command)) => snapshot::run(&command, python, compat),
         #[cfg(feature = "etcd")]
         Some(Command::Etcd(command)) => etcd_command::run(&command),
-        Some(Command::Key(command)) => key::run(&command),
+        Some(Command::Key(command)) => key::run(&command, compat),
         Some(Command::Object(options)) => object::run(&options, python),
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
         Some(Command::Logger(options)) => logger::run(&options),

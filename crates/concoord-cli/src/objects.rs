@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
+use concoord_os::Compat;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::state_part::StatePart;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
-use super::cluster_classes::{dotted, interfaces};
+use super::cluster_classes::{self, dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
@@ -102,7 +103,7 @@ impl Object {
     }
 }
 
-pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
     options.integers.apply();
     let timeout = options.timeout;
     let client = Client::connect(
@@ -110,14 +111,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         ClientOptions { timeout, ..ClientOptions::default() },
     )?;
     match &options.action {
-        None => list(&client, options, &Selection::default()),
-        Some(Action::List(selection)) => list(&client, options, selection),
+        None => list(&client, options, &Selection::default(), compat),
+        Some(Action::List(selection)) => list(&client, options, selection, compat),
         Some(Action::Events(events)) => events_command::run(&client, events, options.json),
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::History(history)) => history_command::run(&client, history, options.json),
-        Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?),
+        Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?, compat),
     }
 }
 
@@ -153,10 +154,22 @@ pub(crate) fn call_for_all(
     }
 }
 
-fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(), Failure> {
+fn list(
+    client: &Client,
+    options: &Options,
+    selection: &Selection,
+    compat: Compat,
+) -> Result<(), Failure> {
+    if compat == Compat::V2_0 {
+        // Release 2.0 refuses a token that would get only a part of the list, as this call does.
+        cluster_classes::list(client)?;
+    }
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
-        Some(name) => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
+        Some(name) => match interfaces(client)?.find(name, Prefer::BuiltIn) {
+            Err(_) if compat == Compat::V2_0 => name.to_owned(),
+            found => found?.class.clone(),
+        },
     };
     let prefix = selection.prefix.as_deref().unwrap_or_default();
     let found = client.objects(&class, prefix, selection.after.as_deref());
@@ -214,7 +227,19 @@ fn show_state(client: &Client, options: &Options, shown: &Show) -> Result<(), Fa
     Ok(())
 }
 
-fn remove(client: &Client, options: &Options, object: &ObjectName) -> Result<(), Failure> {
+fn remove(
+    client: &Client,
+    options: &Options,
+    object: &ObjectName,
+    compat: Compat,
+) -> Result<(), Failure> {
+    if compat == Compat::V2_0
+        && object.name.is_empty()
+        && (object.class.is_empty() || object.class == client.status()?.class)
+    {
+        let words = "the object that the cluster was started with can't be removed";
+        return Err(Failure::new(Exit::Raised, format!("{words} with {}=2.0", Compat::VARIABLE)));
+    }
     let name = escape::line(&object.to_string());
     let existed = client.remove(object)?;
     let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
 use concoord_core::format::snapshot_file::Writer;
+use concoord_os::Compat;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_server::node::config::{Backup, FieldMatching};
@@ -24,7 +25,7 @@ use self::restored_folder::FolderOptions;
 use super::cluster_options::{ClusterOptions, KeyOption};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{fields, note, note_result, say_result};
-use super::parse::seconds;
+use super::parse::{file_or_stream, seconds};
 use super::replica;
 use super::replica_connection::ReplicaConnection;
 use super::time_text::utc;
@@ -89,10 +90,15 @@ pub(crate) struct Show {
     json: bool,
 }
 
-pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: &Command,
+    installed: Option<PathBuf>,
+    compat: Compat,
+) -> Result<(), Failure> {
     match command {
-        Command::Save(options) => save(options),
+        Command::Save(options) => save(options, compat),
         Command::Restore(Restore { file, trust, by_position, folder, options }) => {
+            let file = file_or_stream(file, compat);
             let key_file = options.key.credentials().path();
             let BackupFile { metadata, snapshot, tables, signer, classes_without_code, .. } =
                 read(file, &key_file)?;
@@ -120,7 +126,7 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
         }
         Command::Show(Show { file, key, json }) => {
             let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
-                read(file, &key.credentials().path())?;
+                read(file_or_stream(file, compat), &key.credentials().path())?;
             let shown = describe(&metadata, &snapshot, content_bytes, signer)?;
             say_result(*json, &shown, &fields(&shown));
             Ok(())
@@ -129,8 +135,8 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
 }
 
 /// Requests a backup from a replica, writes it, and prints its description.
-fn save(options: &Save) -> Result<(), Failure> {
-    let file = options.file.as_path();
+fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
+    let file = file_or_stream(&options.file, compat);
     let unwritten = |error| not_written(file, &error);
     let output = BackupOutput::open(file).map_err(unwritten)?;
     let print = if output.is_standard_output() { note_result } else { say_result };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value};
 use concoord_json::convert_durations;
-use concoord_os::parse_seconds;
+use concoord_os::{Compat, parse_seconds};
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::json_mark::JsonMark;
@@ -45,7 +45,8 @@ impl HttpCall {
     ) -> Result<Self, Problem> {
         let interface = classes.find(class)?;
         check_public(method)?;
-        let read = if body.is_none() { Some(read_only(interface, method)?) } else { None };
+        let read =
+            body.is_none().then(|| read_only(interface, method, classes.compat)).transpose()?;
         let mut query = CallQuery::parse(head, read)?;
         let (text, memory) = body.unzip();
         if text.is_some() && query.args.is_some() {
@@ -71,8 +72,10 @@ impl HttpCall {
             }
             arguments.keyword.extend(read.map(|read| (name.clone(), guess(read, name, texts))));
         }
-        convert_durations((&interface.class, method), &mut arguments, parse_seconds)
-            .map_err(|it| ProblemKind::BadRequest.with(it))?;
+        if classes.compat != Compat::V2_0 {
+            convert_durations((&interface.class, method), &mut arguments, parse_seconds)
+                .map_err(|it| ProblemKind::BadRequest.with(it))?;
+        }
         if classes.converts_json(interface) {
             JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
         }
@@ -142,11 +145,15 @@ fn check_public(method: &str) -> Result<(), Problem> {
 }
 
 /// Returns the method that a `GET` names.
-fn read_only<'a>(interface: &'a Interface, name: &str) -> Result<&'a Method, Problem> {
+fn read_only<'a>(
+    interface: &'a Interface,
+    name: &str,
+    compat: Compat,
+) -> Result<&'a Method, Problem> {
     let class = interface.class_name();
     match interface.method(name) {
         Some(method) if method.read_only => Ok(method),
-        None if name != Operation::Create.method() => {
+        None if name != Operation::Create.method() && compat != Compat::V2_0 => {
             Err(ProblemKind::NotFound.with(format!("{class} has no public method {name:?}")))
         }
         _ => {

@@ -46,6 +46,7 @@ use concoord_auth::Token;
 use concoord_protocol::address::Address;
 
 pub use concoord_auth::pem_files::CertificateError;
+pub use concoord_os::Compat;
 
 pub use self::connections::{Certificate, serve, serve_stream};
 pub use self::site::{AllowedOrigin, OriginError};
@@ -65,6 +66,8 @@ pub struct GatewayConfig {
     pub timeout: Duration,
     /// How long a connection may wait for its next request, once it has shown a valid token.
     pub idle_timeout: Duration,
+    /// The release whose behaviour the gateway has.
+    pub compat: Compat,
     /// Only for `concoord dev`.
     pub faults: Option<FaultInjection>,
 }

@@ -32,7 +32,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn new(config: GatewayConfig) -> Self {
-        let tokens = Tokens::new(config.bootstrap.clone());
+        let tokens = Tokens::new(config.bootstrap.clone(), config.compat);
         Self { config, tokens, sessions: HttpSessions::default() }
     }
 
@@ -98,7 +98,7 @@ impl Gateway {
         let path: Vec<Cow<'_, str>> =
             path.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
         let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
-        let endpoint = Endpoint::find(head.method.as_str(), &path)?;
+        let endpoint = Endpoint::find(head.method.as_str(), &path, self.config.compat)?;
         let (integers, timeout) = (integers(head)?, self.config.timeout);
         let json = match endpoint {
             Endpoint::Call(class, method) => {

@@ -11,6 +11,7 @@ use concoord::history::OtherReplicas;
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options, SessionState, Value};
 use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
+use concoord_os::Compat;
 use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
@@ -55,6 +56,7 @@ pub(crate) struct Tokens {
     accepted: RefCell<HashMap<Vec<u8>, Rc<TokenClient>>>,
     checks: Semaphore,
     cluster: KnownCluster,
+    compat: Compat,
 }
 
 /// The client for a token that the replicas have accepted.
@@ -66,6 +68,7 @@ pub(crate) struct TokenClient {
     /// For the history. Only one request at a time has a thread for them.
     pub(crate) other_replicas: Arc<Mutex<OtherReplicas>>,
     pub(crate) budget: Budget,
+    pub(crate) compat: Compat,
     cluster: ClusterId,
     used_at: Cell<Instant>,
     /// When [`TokenClient::is_cluster_replaced`] has last looked.
@@ -79,12 +82,19 @@ pub(crate) struct Classes {
     interfaces: Rc<Interfaces>,
     /// The cluster version is at least this one.
     pub(crate) version: Version,
+    pub(crate) compat: Compat,
 }
 
 impl Tokens {
-    pub(crate) fn new(bootstrap: Bootstrap) -> Self {
+    pub(crate) fn new(bootstrap: Bootstrap, compat: Compat) -> Self {
         let checks = Semaphore::new(CHECKS_MAX);
-        Self { bootstrap, accepted: RefCell::default(), checks, cluster: KnownCluster::default() }
+        Self {
+            bootstrap,
+            accepted: RefCell::default(),
+            checks,
+            cluster: KnownCluster::default(),
+            compat,
+        }
     }
 
     /// Returns the client for the token of a request. The replicas check a new token.
@@ -137,6 +147,7 @@ impl Tokens {
             bootstrap,
             client,
             budget: Budget::new(),
+            compat: self.compat,
             cluster,
             used_at: Instant::now().into(),
             checked_at: Instant::now().into(),
@@ -209,9 +220,9 @@ impl TokenClient {
         if classes.find(name).is_ok() { Ok(classes) } else { self.read_classes().await }
     }
 
-    /// Returns the result of [`Operation::GetSchemas`]; null if the cluster has none.
+    /// Returns the result of [`Operation::GetSchemas`]; null if calls are not converted to them.
     pub(crate) async fn schemas(&self, classes: &Classes) -> Result<Json, Problem> {
-        if classes.version < Version::V2 {
+        if !classes.has_json_types() {
             return Ok(Json::Null);
         }
         let text = self.client.call(Operation::GetSchemas.method(), &Arguments::default()).await;
@@ -220,7 +231,7 @@ impl TokenClient {
     }
 
     async fn read_classes(&self) -> Result<Classes, Problem> {
-        let mut classes = Classes::read(&self.client).await?;
+        let mut classes = Classes { compat: self.compat, ..Classes::read(&self.client).await? };
         classes.version = self.hosted.borrow().as_ref().map_or(Version::V1, |(_, it)| it.version);
         if classes.version < Version::V2 {
             let view = self.client.status().await.map_err(unavailable)?.view;
@@ -240,7 +251,7 @@ impl Classes {
             .map_err(unavailable)?;
         let interfaces = Interfaces::from_value(&value)
             .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
-        Ok(Self { interfaces: interfaces.into(), version: Version::V1 })
+        Ok(Self { interfaces: interfaces.into(), version: Version::V1, compat: Compat::default() })
     }
 
     /// Returns all classes, the hosted ones first.
@@ -250,7 +261,11 @@ impl Classes {
 
     /// Whether calls of this class get the [mark for JSON](concoord_protocol::json_mark).
     pub(crate) fn converts_json(&self, interface: &Interface) -> bool {
-        self.version >= Version::V2 && builtin::interface(&interface.class).is_none()
+        self.has_json_types() && builtin::interface(&interface.class).is_none()
+    }
+
+    fn has_json_types(&self) -> bool {
+        self.version >= Version::V2 && self.compat != Compat::V2_0
     }
 
     /// Finds a class by a present or former name, with or without the module.

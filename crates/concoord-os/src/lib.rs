@@ -32,6 +32,7 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+mod compat;
 mod destination;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
@@ -40,6 +41,7 @@ mod portable;
 mod user_durations;
 mod user_text;
 
+pub use self::compat::Compat;
 pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;

@@ -11,6 +11,7 @@
 
 mod cli;
 mod client;
+mod compat;
 mod durations;
 mod exceptions;
 mod exit;
@@ -37,6 +38,8 @@ mod _concoord {
     use super::cli::run;
     #[pymodule_export]
     use super::client::Client;
+    #[pymodule_export]
+    use super::compat::compat_release;
     #[pymodule_export]
     use super::exit::{before_fork, close_all};
     #[pymodule_export]

@@ -29,6 +29,7 @@ __all__ = [
     "builtin_interface",
     "builtin_roles",
     "close_all",
+    "compat_release",
     "convert_old_object",
     "decode",
     "decode_event",
@@ -361,6 +362,9 @@ def before_fork() -> None:
 
 def close_all() -> None:
     """Close all sessions of this process, so that the cluster releases their locks at once."""
+
+def compat_release() -> str:
+    """Return the release whose behaviour `CONCOORD_COMPAT` asks for."""
 
 def builtin_interface(class_: str, /) -> _Interface:
     """Return the interface of a built-in class."""

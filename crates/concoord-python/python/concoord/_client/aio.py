@@ -140,7 +140,7 @@ class Proxy(Subscriptable):
 
     def _borrow_session(self, client: Client) -> None:
         self._client = client
-        self._ownership = Ownership.BORROWED
+        self._ownership = Ownership.of_borrower()
 
     async def _return_session(self) -> None:
         """Close a borrower. Subclasses also give up what it holds."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import enum
 
+from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord.exception import ConcoordError
 
@@ -24,6 +25,11 @@ class Ownership(enum.Enum):
     BORROWED = enum.auto()
     RETURNED = enum.auto()
     """The proxy has borrowed the session, and is closed."""
+
+    @classmethod
+    def of_borrower(cls) -> Ownership:
+        """Return that of a new borrower. In release 2.0, each proxy of a session ends it."""
+        return cls.OWNED if Compat.from_env() is Compat.V2_0 else cls.BORROWED
 
 
 def closed_client(proxy: type, like: Client) -> Client:

@@ -124,7 +124,7 @@ class Proxy(Subscriptable):
         self._use(client)
 
     def _borrow_session(self, client: Client) -> None:
-        self._ownership = Ownership.BORROWED
+        self._ownership = Ownership.of_borrower()
         self._use(client)
 
     def _return_session(self) -> None:

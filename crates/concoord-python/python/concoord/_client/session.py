@@ -14,6 +14,7 @@ from concoord._argument_types import check_callable, check_type, wrong_type
 from concoord._client.history_records import History
 from concoord._client.object_names import ObjectNames, _dotted_name
 from concoord._client.transaction import Transaction
+from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._old_names import keep_old_name
@@ -162,6 +163,8 @@ class Session:
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:
     """Check the first two arguments of a proxy or a session. Return them as `Client` takes them."""
     check_type("bootstrap", bootstrap, str, "a str such as '10.0.0.1:14000,10.0.0.2:14000'")
+    # Report an invalid value now, and not when it first matters.
+    Compat.from_env()
     # These are the default ports. Four hours are more likely a timeout.
     is_like_port = type(timeout) is int and timeout in range(14000, 15000) and timeout != 14400
     if is_like_port and not re.search(r"(^[^:?]*|\]):\d", bootstrap):

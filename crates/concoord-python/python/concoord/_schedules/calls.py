@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from concoord._client.background import NO_REPLY, send_in_background
 from concoord._client.upgrade_advice import outdated_class
+from concoord._compat import Compat
 from concoord._jobs.start import JOBS
 from concoord._schedules.rules import Rule, StoredRule, read_rule, wait_seconds
 from concoord.exception import (
@@ -79,6 +80,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         """The rule of the constructor, until it is set."""
         self.open_requests: dict[int, int] = {}
         """The process of each `take` that waits, or whose run has not ended, by its request id."""
+        self._compat = Compat.from_env()
         self._is_returned = False
         self._has_seen_rule = False
         self._skipped_ms = 0
@@ -271,9 +273,13 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
                 self._skipped_ms = reply["now_ms"]
                 return False
         reply["time_limit"], self._skipped_ms = time_limit, 0
-        if "until_ms" not in reply:
+        if "until_ms" not in reply or not self._counts_deaths(time_limit):
             return True
         return bool(await self.call(client, "begin", reply["token"], time_limit))
+
+    def _counts_deaths(self, time_limit: float | None) -> bool:
+        """Return whether a lost run is a failure. The cluster counts it only after `begin`."""
+        return self._compat is not Compat.V2_0 or time_limit is not None
 
     async def run_forever(
         self,
@@ -288,9 +294,10 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             raise ValueError(message)
         retry_delay = wait_seconds("retry_delay", retry_delay)
         time_limit = None if time_limit is None else wait_seconds("time_limit", time_limit)
+        is_2_0 = self._compat is Compat.V2_0
         while True:
             try:
-                if run := await self.take(new_run, None, time_limit, ends_at_removal=True):
+                if run := await self.take(new_run, None, time_limit, ends_at_removal=not is_2_0):
                     await self._attempt(job, run, (max_failures, retry_delay, time_limit))
             except ClosedError:
                 return
@@ -299,6 +306,8 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             except (*NO_REPLY, SessionExpiredError, QuotaError, AccessDeniedError) as error:
                 if self.client.health()[0] == "closed":
                     return
+                if is_2_0 and isinstance(error, AccessDeniedError):
+                    raise
                 _log.warning("the schedule %r will try again: %s", self.client.name, error)
                 await self._sleep(_RECONNECT_SECONDS)
 
@@ -308,7 +317,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         max_failures, retry_delay, time_limit = limits
         try:
             # A deployment during the last attempt must not lose the due time.
-            if run.failures <= max_failures:
+            if run.failures <= max_failures or not self._counts_deaths(time_limit):
                 await self._run_job(job, run, time_limit)
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"

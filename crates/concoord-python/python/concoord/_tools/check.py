@@ -4,7 +4,7 @@ The check reads the class and all definitions that it reaches, and applies the r
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 
 A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
-code.
+code. With `CONCOORD_COMPAT=2.0`, all that release 2.0 did not find is a note.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import re
 import sys
 from typing import TYPE_CHECKING, NamedTuple
 
+from concoord._compat import Compat
 from concoord._host import signatures, waits
 from concoord._host.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.load import LoadError, load_class
@@ -48,15 +49,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="print the findings as a JSON list")
     parser.add_argument("classes", nargs="+", metavar="module.Class")
     options = parser.parse_args(arguments)
+    compat = Compat.from_env()
     try:
         # Imports and constructors may print.
         with contextlib.redirect_stdout(sys.stderr):
             classes = [load_class(name) for name in options.classes]
-            found = sorted({each for cls in classes for each in check(cls)})
+            found = sorted({each for cls in classes for each in check(cls, compat)})
     except LoadError as error:
         complain(parser.prog, error)
         return 4
-    for note in sorted({each for cls in classes for each in _notes(cls)}):
+    for note in sorted({each for cls in classes for each in _notes(cls, compat)}):
         write(_text(note), sys.stderr)
     if options.json:
         text = json.dumps([each._asdict() for each in found], indent=2)
@@ -66,23 +68,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 14 if found else 0
 
 
-def check(cls: type) -> list[Finding]:
+def check(cls: type, compat: Compat = Compat.V2_1) -> list[Finding]:
     """Return the findings of a class, at most one for each line."""
-    program = Program(cls)
+    program = Program(cls, compat)
     if not program.classes:
         message = f"{cls.__qualname__} can't be checked: its `class` statement was not found"
         raise LoadError(message)
-    found = [
-        finding
-        for node in program.reached()
-        for rule, problem in faults(program, node)
-        for finding in _report(program, node, rule, problem)
-    ]
-    for node, problem in Gets(program).failing():
-        found += _report(program, node, "atomic", problem)
-    for method, rule, problem in signatures.faults(cls):
-        node = [*program.members(program.classes, method), *program.classes][0]
-        found += _report(program, node, rule, problem)
+    found = list(_in_source(program, cls))
     # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
     # from writing a file or starting a thread.
     if not any(each.rule in EFFECTS for each in found):
@@ -91,8 +83,24 @@ def check(cls: type) -> list[Finding]:
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
 
 
-def _notes(cls: type) -> Iterator[Finding]:
+def _in_source(program: Program, cls: type) -> Iterator[Finding]:
+    for node in program.reached():
+        for rule, problem in faults(program, node):
+            yield from _report(program, node, rule, problem)
+    if program.compat is Compat.V2_0:
+        return
+    for node, problem in Gets(program).failing():
+        yield from _report(program, node, "atomic", problem)
+    for method, rule, problem in signatures.faults(cls):
+        node = [*program.members(program.classes, method), *program.classes][0]
+        yield from _report(program, node, rule, problem)
+
+
+def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
     program = Program(cls)
+    if compat is not program.compat:
+        for each in set(_in_source(program, cls)) - set(_in_source(Program(cls, compat), cls)):
+            yield each._replace(problem=f"note: {each.problem}")
     for node, problem in Gets(program).doubtful():
         yield from _report(program, node, "atomic", problem)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):

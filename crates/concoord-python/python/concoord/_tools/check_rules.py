@@ -14,6 +14,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio, proxy
+from concoord._compat import Compat
 from concoord._host import signatures
 from concoord._host.classes import GUARDS_HOOK
 from concoord._host.state import RESTORE, SNAPSHOT
@@ -50,10 +51,7 @@ NAMES = [
     ("host", "differs between replicas", r"""input | platform\.\w+ | getpass\.\w+
         | os\.(environb?|get(envb?|p?pid|e?[ug]id|cwd|login|loadavg)|uname|cpu_count|times)
         | os\.path\.(expand\w+|abspath) | pathlib\.Path\.(home|cwd) | socket\.get(hostname|fqdn)
-        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+
-        | pydantic_settings\.BaseSettings"""),
-    ("clock", "reads the clock of one host, so a repeated call may end differently",
-        r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
+        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+"""),
     ("address", "returns a memory address, which differs between replicas", "id"),
     ("file", "uses the files of one host", r"""(shutil|tempfile)\.[a-zNST]\w+ | glob\.i?glob
         | ((io|os|codecs|gzip|bz2|lzma|tarfile|shelve|dbm)\.)?open | sqlite3\.connect
@@ -70,7 +68,13 @@ NAMES = [
     ("sleep", "waits, but time does not pass during a call", r"(time|asyncio)\.sleep"),
     ("finalizer", "runs at a different time on each replica", r"weakref\.finalize"),
 ]  # fmt: skip
+NAMES_SINCE_2_1 = [
+    ("host", "differs between replicas", r"pydantic_settings\.BaseSettings"),
+    ("clock", "reads the clock of one host, so a repeated call may end differently",
+        r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
+]  # fmt: skip
 PROXY_FUNCTIONS = r"concoord\.(connect|Session|(aio\.)?proxy_for)"
+PROXY_FUNCTIONS_2_0 = r"concoord\.(connect|proxy_for)"
 PROXY_MODULES = r"concoord\.(proxy|aio)\.[\w.]+"
 UNPICKLABLE = r"""threading\.(R?Lock|Condition|Event|\w*Semaphore|Barrier|local) | queue\.\w*Queue
     | weakref\.(ref|proxy|Weak\w+) | open | memoryview | types\.MappingProxyType"""
@@ -119,12 +123,14 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
         owner = _value(program, node.value)
         cls = program.resolve(owner.func) if isinstance(owner, ast.Call) else ""
         name = f"{cls}().{node.attr}" if cls else f".{node.attr}"
-    for rule, problem, pattern in NAMES:
+    is_2_0 = program.compat is Compat.V2_0
+    for rule, problem, pattern in NAMES if is_2_0 else NAMES + NAMES_SINCE_2_1:
         if name and _matches(pattern, name):
             yield rule, f"{name} {problem}"
-    if _reads_numpy_clock(program, node):
+    if not is_2_0 and _reads_numpy_clock(program, node):
         yield "clock", f"{ast.unparse(node)} reads the clock of one host"
-    if _matches(PROXY_FUNCTIONS, name) or _is_proxy(name):
+    functions = PROXY_FUNCTIONS_2_0 if is_2_0 else PROXY_FUNCTIONS
+    if _matches(functions, name) or (not is_2_0 and _is_proxy(name)):
         yield "network", f"{name} calls a cluster, which a method can't do"
 
 
@@ -151,16 +157,17 @@ def _is_proxy(name: str) -> bool:
 def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:
     for method in program.enclosing(node, ast.FunctionDef):
         marks = map(program.resolve, method.decorator_list)
+        is_guard = method.name == GUARDS_HOOK and program.compat is not Compat.V2_0
         if "concoord.readonly" in marks and _changes_self(program, node, {method}):
             yield "readonly", f"{method.name} is marked @readonly, but changes the object"
-        elif method.name == GUARDS_HOOK and _changes_self(program, node, {method}):
+        elif is_guard and _changes_self(program, node, {method}):
             yield "guard", f"{GUARDS_HOOK} must only read, but changes the object"
 
 
 def _changes_self(program: Program, node: ast.AST, seen: set[ast.AST]) -> bool:
     match node:
         case ast.Call(function) if _matches(CHANGING_CALLS, program.resolve(function)):
-            return True
+            return program.compat is not Compat.V2_0
         case ast.Call(ast.Attribute(ast.Name("self"), name)):
             for method in program.members(_classes(program, node), name):
                 nodes = [] if method in seen else ast.walk(method)

@@ -11,6 +11,7 @@ import sys
 from collections import defaultdict
 from typing import TYPE_CHECKING, TypeVar
 
+from concoord._compat import Compat
 from concoord._host.fingerprint import is_compared
 
 if TYPE_CHECKING:
@@ -26,8 +27,10 @@ SCOPES = (*FUNCTIONS, ast.ClassDef, ast.Module)
 class Program:
     """The syntax trees of a class, of its base classes, and of the user's modules."""
 
-    def __init__(self, cls: type) -> None:
+    def __init__(self, cls: type, compat: Compat = Compat.V2_1) -> None:
         """Read the modules of the class and its bases. Other modules are read on demand."""
+        self.compat = compat
+        """The release whose rules apply."""
         self.parent: dict[ast.AST, ast.AST] = {}
         self.module_of: dict[ast.AST, str] = {}
         self._trees: dict[str, ast.Module] = {}

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._client.proxy import Proxy
 from concoord._client.upgrade_advice import outdated_class
+from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, optional_seconds
 from concoord.exception import NoSuchMethodError
@@ -83,6 +84,8 @@ class RateLimiter(Proxy):
         self._limit = {"rate": rate, "per": seconds, "burst": burst}
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
+        if Compat.from_env() is Compat.V2_0:
+            return super()._new_client(bootstrap, timeout, name)
         return Client.lazy(bootstrap, timeout, type(self), name)
 
     def acquire(

@@ -338,6 +338,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         .args(arguments)
         // All replicas must compute the same results, so hashes, texts and times must not depend on
         // the host.
+        .env_remove(concoord_os::Compat::VARIABLE)
         .env("PYTHONHASHSEED", "0")
         .env("LC_ALL", "C.UTF-8")
         .env("TZ", "UTC")

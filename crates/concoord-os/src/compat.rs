@@ -1,0 +1,36 @@
+//! Reads `CONCOORD_COMPAT`. `docs/compatibility.md` lists its effects.
+
+use crate::user_text::variable;
+
+/// The behaviour of a client, a gateway or a command where releases contradict each other.
+///
+/// It changes only which calls they make. Replicas and their workers must not depend on it, since
+/// all of them must compute the same results.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Compat {
+    /// That of release 2.0.
+    V2_0,
+    /// That of release 2.1 and later ones.
+    #[default]
+    V2_1,
+}
+
+impl Compat {
+    /// The name of the environment variable.
+    pub const VARIABLE: &'static str = "CONCOORD_COMPAT";
+
+    /// Reads the environment variable.
+    ///
+    /// # Errors
+    /// If it names no release. The message says what to write.
+    pub fn from_env() -> Result<Self, String> {
+        match variable(Self::VARIABLE).as_deref() {
+            Some("2.0") => Ok(Self::V2_0),
+            None | Some("2.1" | "2.2") => Ok(Self::V2_1),
+            Some(other) => Err(format!(
+                "{}={other:?} is not valid: write 2.0 for the behaviour of that release, or unset it",
+                Self::VARIABLE
+            )),
+        }
+    }
+}
