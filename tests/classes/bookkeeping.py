@@ -1,4 +1,4 @@
-"""The hosted classes of `soak.py`."""
+"""Accounts, and a ledger of the transfers between them."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ class Ledger:
         concoord.emit(number)
 
     @concoord.atomic
-    def transfer(self, number: int, source: int, target: int, amount: int) -> None:
+    def transfer(self, number: int, source: str, target: str, amount: int) -> None:
         """Move money."""
         self.note(number)
-        concoord.get(Account, str(target)).add(amount)
-        concoord.get(Account, str(source)).add(-amount)
+        concoord.get(Account, target).add(amount)
+        concoord.get(Account, source).add(-amount)
 
     @concoord.readonly
-    def read(self, accounts: int) -> tuple[int, list[int]]:
+    def read(self, accounts: list[str]) -> tuple[int, list[int]]:
         """Return the number of the last transfer, and all balances."""
-        return self.last, [concoord.get(Account, str(it)).read() for it in range(accounts)]
+        return self.last, [concoord.get(Account, it).read() for it in accounts]

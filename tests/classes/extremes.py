@@ -11,7 +11,7 @@ class Extremes:
         raise LookupError("x" * length)
 
     def import_without_bytecode(self):
-        """Return whether it works. `rolling_upgrade.py` blocks the cache of this package."""
+        """Return whether it works. The rolling upgrade blocks the cache of this package."""
         try:
             import wsgiref  # noqa: F401 - this is what the method is for
         except NonDeterministicError:

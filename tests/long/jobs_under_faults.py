@@ -1,6 +1,6 @@
 """Run jobs of five steps while their workers are killed, paused and cut off, and leaders killed.
 
-    python scripts/jobs_under_faults.py --jobs 10000 --program target/release/concoord
+    make test-jobs OPTIONS='--jobs 10000'
 
 It needs root, `ip` and `nft`, and runs in a network namespace of its own. The exit code is 1 unless
 all jobs end, no stored step runs again, no result is stored twice, and the jobs of a killed worker
@@ -9,7 +9,6 @@ move on in time. `docs/performance.md` describes the checks.
 
 from __future__ import annotations
 
-import argparse
 import collections
 import contextlib
 import itertools
@@ -18,28 +17,24 @@ import random
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from job_checks import check_results, patiently
-from processes import (
-    ADDRESS,
-    JOB_PROGRAMS,
-    PORTS,
-    REPLICAS,
-    DurableReplicas,
-    isolate_network,
-    metrics,
-)
+from long.command import REPLICAS, durable_cluster, parser_of
+from long.loads.jobs import JOBS, check_results, patiently, start_worker
+from support.processes import isolate_network
 
 from concoord.proxy.jobs import Jobs
 
 if TYPE_CHECKING:
+    import argparse
     from collections.abc import Callable, Iterator
+
+    from support.cluster import Cluster, Process
+
+QUEUE = "faults"
 
 FIRST_GROUP = 61_000
 """Each worker has its own group id, by which the packet filter cuts it off."""
@@ -51,27 +46,26 @@ STALL_SECONDS = 120
 """The run fails if no job ends for this time."""
 
 
-class Processes(DurableReplicas):
-    """Durable replicas and job workers, and their faults."""
+class Processes:
+    """The job workers of a cluster, and the faults of both."""
 
-    def __init__(self, options: argparse.Namespace, folder: Path) -> None:
-        """Start nothing yet."""
-        super().__init__(options, folder)
-        self.workers: dict[int, subprocess.Popen[bytes]] = {}
+    def __init__(self, cluster: Cluster, options: argparse.Namespace) -> None:
+        """Start the workers."""
+        self.cluster, self._options = cluster, options
+        self.workers = [self._start_worker(number) for number in range(options.workers)]
         self.deaths: dict[int, float] = {}
         """When each worker was killed, by its process id."""
         self.leader_deaths: list[float] = []
         self.elections: dict[int, float] = {}
         """When the leader of each term was first seen."""
 
-    def start_worker(self, number: int) -> None:
-        """Start a worker."""
-        words = "worker", "under_faults:jobs", "--concurrency", self._options.concurrency
-        self.workers[number] = self._launch(*words, group=FIRST_GROUP + number)
+    def _start_worker(self, number: int) -> Process:
+        words = "--python", self._options.python, "--concurrency", self._options.concurrency
+        return start_worker(self.cluster, QUEUE, *words, group=FIRST_GROUP + number)
 
-    def is_leader(self, port: int) -> bool:
+    def is_leader(self, n: int) -> bool:
         """Return whether a replica leads, and note its term."""
-        found = metrics(port)
+        found = self.cluster.metrics(n, timeout=1)
         if found.get("concoord_leader"):
             self.elections.setdefault(found["concoord_term"], time.time())
         return bool(found.get("concoord_leader"))
@@ -82,7 +76,7 @@ class Processes(DurableReplicas):
         self.workers[number].kill()
         self.deaths[self.workers[number].pid] = time.time()
         yield
-        self.start_worker(number)
+        self.workers[number] = self._start_worker(number)
 
     @contextlib.contextmanager
     def paused(self, number: int) -> Iterator[None]:
@@ -104,7 +98,7 @@ class Processes(DurableReplicas):
 
 def nft(commands: str) -> None:
     """Change the packet filter."""
-    subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)  # noqa: S607 - wherever it is
+    subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)
 
 
 def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespace) -> None:
@@ -112,7 +106,7 @@ def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespac
     has_ended, faults = threading.Event(), collections.Counter[str]()
 
     def disturb_workers(first: int, step: int) -> None:
-        draw = random.Random(f"{options.seed} {first}")  # noqa: S311 - no secret
+        draw = random.Random(f"{options.seed} {first}")
         kinds = [processes.killed, processes.paused, processes.cut_off]
         for fault in itertools.islice(itertools.cycle(kinds), first, None):
             if has_ended.wait(draw.uniform(0.5, 1.5)):
@@ -124,17 +118,17 @@ def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespac
 
     def kill_leaders() -> None:
         while not has_ended.wait(options.leader_seconds):
-            if port := next(filter(processes.is_leader, PORTS), None):
+            if (n := next(filter(processes.is_leader, REPLICAS), None)) is not None:
                 faults["leader killed"] += 1
-                processes.replicas[port].kill()
+                processes.cluster.replicas[n].kill()
                 processes.leader_deaths.append(time.time())
-                processes.replicas[port].wait()
-                processes.start_replica(port)
+                processes.cluster.replicas[n].wait()
+                processes.cluster.serve([n])
 
     # Each replica has its own thread, so one that is starting does not hide the new leader.
-    def watch_replica(port: int) -> None:
+    def watch_replica(n: int) -> None:
         while not has_ended.wait(0.1):
-            processes.is_leader(port)
+            processes.is_leader(n)
 
     @jobs.task
     def steps(_: Any, seconds: float) -> None:
@@ -144,10 +138,13 @@ def run_with_faults(processes: Processes, jobs: Jobs, options: argparse.Namespac
         patiently(steps.start, options.step_seconds, id=str(number))
 
     lanes = min(3, options.workers - 1)
-    with ThreadPoolExecutor(lanes + 1 + REPLICAS) as threads, ThreadPoolExecutor(16) as starters:
+    with (
+        ThreadPoolExecutor(lanes + 1 + len(REPLICAS)) as threads,
+        ThreadPoolExecutor(16) as starters,
+    ):
         try:
             running = [threads.submit(disturb_workers, lane, lanes) for lane in range(lanes)]
-            running += [threads.submit(watch_replica, port) for port in PORTS]
+            running += [threads.submit(watch_replica, n) for n in REPLICAS]
             running.append(threads.submit(kill_leaders))
             list(starters.map(start, range(options.jobs)))
             await_end(jobs, options.jobs, lambda: any(each.done() for each in running))
@@ -207,45 +204,32 @@ def check_takeovers(
 
 def main() -> None:
     """Run the jobs, and check what has happened."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    python = Path(sys.executable)
+    parser = parser_of(__doc__, session_timeout=3)
     add = parser.add_argument
-    add("--program", type=Path, default=python.with_name("concoord"), help="what to test")
-    add("--python", type=Path, default=python, help="with the same build of concoord")
-    add("--folder", type=Path, default=Path("/var/tmp"), help="on the disk for all data")  # noqa: S108 - for temporary folders
     add("--jobs", type=int, default=10_000)
     add("--workers", type=int, default=12)
     add("--concurrency", type=int, default=4, help="of each worker")
     add("--step-seconds", type=float, default=0.1, help="how long each step takes")
-    add("--session-timeout", type=float, default=3)
     add("--leader-seconds", type=float, default=10, help="between two kills of the leader")
     add("--seed", type=int, default=1)
     options = parser.parse_args()
-    # As after Ctrl-C, end the processes and delete their data.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if not isolate_network():
         sys.exit("this needs root and the command ip, for a network namespace")
     # The packet filter would not affect Unix sockets.
-    os.environ.update(CONCOORD_FORCE_TLS="1", BENCH_ADDRESS=ADDRESS)
-    os.environ["PYTHONPATH"] = str(JOB_PROGRAMS)
-    with (
-        tempfile.TemporaryDirectory(prefix="concoord-", dir=options.folder.resolve()) as folder,
-        Processes(options, Path(folder)) as processes,
-        contextlib.closing(Jobs(ADDRESS, name="faults")) as jobs,
-    ):
-        for port in PORTS:
-            processes.start_replica(port)
-        for number in range(options.workers):
-            processes.start_worker(number)
+    os.environ["CONCOORD_FORCE_TLS"] = "1"
+    with durable_cluster(options) as cluster:
+        cluster.start(JOBS, len(REPLICAS))
+        jobs = cluster.enter_context(contextlib.closing(Jobs(cluster.bootstrap, name=QUEUE)))
+        processes = Processes(cluster, options)
         start = time.monotonic()
         run_with_faults(processes, jobs, options)
         print(f"{options.jobs:,} jobs have ended after {time.monotonic() - start:.0f} s")
         shown = [patiently(jobs.show, str(number)) for number in range(options.jobs)]
         results = {job["id"]: patiently(jobs.handle(job["id"]).result) for job in shown}
-        problems = list(check_results(jobs, shown, results, Path(folder, "notes")))
+        problems = list(check_results(jobs, shown, results, cluster.folder / f"{QUEUE}.notes"))
         problems += check_takeovers(processes, shown, options.session_timeout + MARGIN_SECONDS)
-    if problems:
-        sys.exit("\n".join([*problems[:20], f"{len(problems)} checks have failed."]))
+        if problems:
+            sys.exit("\n".join([*problems[:20], f"{len(problems)} checks have failed."]))
     print("No stored step ran again, and no result was stored twice.")
 
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import collections
-import re
-from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
-from processes import children_of
+from support.processes import MIB, children_of, status_mib
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-MIB = 1 << 20
+    from pathlib import Path
 
 GROWTH_MAX = 0.03
 """From the third quarter of the run to the last, a median may grow by this part and its `NOISE`."""
@@ -41,8 +38,7 @@ RESTARTED_NOISE = {**NOISE, "replica MiB": 8, "Python MiB": 2}
 
 def memory_mib(pid: int) -> float:
     """Return the memory of a process without mapped files, whose share depends on other work."""
-    status = Path(f"/proc/{pid}/status").read_text()
-    return sum(map(int, re.findall(r"(?:RssAnon|RssShmem|VmSwap):\s+(\d+)", status))) / 1024
+    return status_mib(pid, "RssAnon", "RssShmem", "VmSwap")
 
 
 def measure(pid: int, folder: Path, metrics: dict[str, int]) -> dict[str, float]:
@@ -69,11 +65,11 @@ class Usage:
         self.latest: dict[int, dict[str, float]] = {}
         self._samples: dict[tuple[int, str, int], list[float]] = collections.defaultdict(list)
 
-    def add(self, port: int, quarter: int, figures: dict[str, float]) -> None:
+    def add(self, n: int, quarter: int, figures: dict[str, float]) -> None:
         """Note a sample from a quarter of the run, from 0 to 3."""
-        self.latest[port] = figures
+        self.latest[n] = figures
         for name, value in figures.items():
-            self._samples[port, name, quarter].append(value)
+            self._samples[n, name, quarter].append(value)
 
     def describe(self) -> str:
         """Return the latest memory and disk space of each replica."""
@@ -87,14 +83,12 @@ class Usage:
     def judge(self, survivor: int) -> Iterator[str]:
         """Print the medians of each quarter, and yield what is not flat in the second half."""
         print(f"{'median in quarter':20}{1:10}{2:10}{3:10}{4:10}{'limit':>10}")
-        for port in sorted(self.latest):
-            for name, noise in (NOISE if port == survivor else RESTARTED_NOISE).items():
-                medians = [
-                    median(self._samples[port, name, it] or [float("nan")]) for it in range(4)
-                ]
+        for n in sorted(self.latest):
+            for name, noise in (NOISE if n == survivor else RESTARTED_NOISE).items():
+                medians = [median(self._samples[n, name, it] or [float("nan")]) for it in range(4)]
                 limit = medians[2] * (1 + GROWTH_MAX) + noise
                 limit = min(limit, CEILINGS.get(name, limit))
-                print(f"{port} {name:14}", *(f"{it:10,.1f}" for it in (*medians, limit)), sep="")
+                print(f"{n}: {name:17}", *(f"{it:10,.1f}" for it in (*medians, limit)), sep="")
                 # A quarter without samples fails, too.
                 if not medians[3] <= limit:
-                    yield f"{name} of {port} is {medians[3]:,.1f}, above {limit:,.1f}"
+                    yield f"{name} of replica {n} is {medians[3]:,.1f}, above {limit:,.1f}"

@@ -1,1 +1,1 @@
-"""The parts of `soak.py`."""
+"""Clients that put a cluster under load, and check for lost and repeated effects."""

@@ -1,4 +1,4 @@
-"""The Python clients of `soak.py`. Each load checks its replies, and `finish` checks the rest."""
+"""The loads of Python clients. Each checks its replies, and `finish` checks the rest."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ import queue
 import random
 from typing import TYPE_CHECKING, Any
 
-from job_checks import check_results
-from processes import ADDRESS
+from bookkeeping import OPENING, Account, Ledger, OutOfTurnError, OverdrawnError
+from long.loads.jobs import check_results
+from long.loads.outages import outages
+from long.loads.threads import LEAD_MAX, CheckError, Threads, require, wait_until
 
 import concoord
 from concoord.exception import (
@@ -19,9 +21,6 @@ from concoord.exception import (
     UnreachableError,
 )
 from concoord.proxy import AtomicReference, Jobs, Lock
-from soak_parts.ledger import OPENING, Account, Ledger, OutOfTurnError, OverdrawnError
-from soak_parts.outages import outages
-from soak_parts.threads import LEAD_MAX, CheckError, Threads, require, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,15 +48,16 @@ def repeated(call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
 class Transfers:
     """One client that knows each balance, and two readers of the events of its transfers."""
 
-    def __init__(self, threads: Threads, rate: float) -> None:
+    def __init__(self, threads: Threads, address: str, name: str, rate: float) -> None:
         """Start the clients."""
-        self._threads, self._session = threads, concoord.Session(ADDRESS)
-        self._ledger = concoord.proxy_for(Ledger)(session=self._session)
+        self._threads, self._session = threads, concoord.Session(address)
+        self._accounts = [f"{name} {number}" for number in range(ACCOUNTS)]
+        self._ledger = concoord.proxy_for(Ledger)(session=self._session, name=name)
         self._last, self._balances, self._seen = 0, [OPENING] * ACCOUNTS, [0, 0]
         start = repeated(concoord.events, self._ledger).position
         self._writer = threads.start(self._write, rate)
         for reader in range(len(self._seen)):
-            threads.start(self._read, reader, start)
+            threads.start(self._read, address, name, reader, start)
 
     def finish(self) -> None:
         """Compare all balances, and see that no reader has an event too many."""
@@ -66,12 +66,13 @@ class Transfers:
         self._session.close()
 
     def _write(self, rate: float) -> None:
-        draw = random.Random(1)  # noqa: S311 - no secret
+        draw = random.Random(1)
         for turn in self._threads.paced(rate):
             wait_until(lambda: self._last - min(self._seen) < LEAD_MAX, "the events arrive")
             (source, target), amount = draw.sample(range(ACCOUNTS), 2), draw.randint(1, 50)
             send = self._ledger.transfer if turn % 2 else self._transact
-            is_booked = self._book(send, self._last + 1, source, target, amount)
+            names = self._accounts[source], self._accounts[target]
+            is_booked = self._book(send, self._last + 1, *names, amount)
             balance = self._balances[source]
             require(is_booked == (amount <= balance), f"{amount} of {balance}: {is_booked=}")
             if is_booked:
@@ -83,7 +84,7 @@ class Transfers:
                 self._audit()
 
     @outages.timed("a transfer")
-    def _book(self, send: Callable[..., None], number: int, *transfer: int) -> bool:
+    def _book(self, send: Callable[..., None], number: int, *transfer: object) -> bool:
         may_have_run = False
         while True:
             try:
@@ -100,21 +101,21 @@ class Transfers:
             else:
                 return True
 
-    def _transact(self, number: int, source: int, target: int, amount: int) -> None:
+    def _transact(self, number: int, source: str, target: str, amount: int) -> None:
         account = concoord.proxy_for(Account)
         with self._session.transaction():
             self._ledger.note(number)
-            account(session=self._session, name=str(target)).add(amount)
-            account(session=self._session, name=str(source)).add(-amount)
+            account(session=self._session, name=target).add(amount)
+            account(session=self._session, name=source).add(-amount)
 
     def _audit(self) -> None:
-        last, balances = repeated(self._ledger.read, ACCOUNTS)
+        last, balances = repeated(self._ledger.read, self._accounts)
         require(last == self._last, f"the ledger has {last} of {self._last} transfers")
         require(sum(balances) == ACCOUNTS * OPENING, f"the total is {sum(balances)}")
         require(balances == self._balances, "the balances do not follow from the transfers")
 
-    def _read(self, reader: int, start: int) -> None:
-        with concoord.proxy_for(Ledger)(ADDRESS) as ledger:
+    def _read(self, address: str, name: str, reader: int, start: int) -> None:
+        with concoord.proxy_for(Ledger)(address, name=name) as ledger:
             events = repeated(concoord.events, ledger, after=start)
             while self._writer.is_alive() or self._seen[reader] < self._last:
                 if (event := repeated(events.next, timeout=1)) is None:
@@ -131,11 +132,11 @@ class Transfers:
 
 
 class JobRuns:
-    """Starts the jobs of `job_programs/under_faults.py`, and collects their results."""
+    """Starts the jobs of `job_task.py`, and collects their results."""
 
-    def __init__(self, threads: Threads, rate: float, notes: Path) -> None:
+    def __init__(self, threads: Threads, address: str, name: str, rate: float, notes: Path) -> None:
         """Start the clients."""
-        self._threads, self._notes, self._jobs = threads, notes, Jobs(ADDRESS, name="faults")
+        self._threads, self._notes, self._jobs = threads, notes, Jobs(address, name=name)
         self._started: queue.Queue[str | None] = queue.Queue(LEAD_MAX)
         self._shown: list[dict[str, Any]] = []
         self._results: dict[str, list[int]] = {}
@@ -167,16 +168,17 @@ class Holders:
 
     CLIENTS = 3
 
-    def __init__(self, threads: Threads, rate: float) -> None:
+    def __init__(self, threads: Threads, address: str, name: str, rate: float) -> None:
         """Start the clients."""
-        self._threads, self._acknowledged = threads, 0
+        self._threads, self._address, self._name = threads, address, name
+        self._acknowledged = 0
         self._unknown: list[int] = []
         for _ in range(self.CLIENTS):
             threads.start(self._contend, rate / self.CLIENTS)
 
     def finish(self) -> None:
         """Check that the number has each acknowledged increment once."""
-        with AtomicReference(ADDRESS, name="guarded") as shared:
+        with AtomicReference(self._address, name=self._name) as shared:
             number, _ = repeated(shared.get)
         least = self._threads.counts["locks"]
         require(0 <= number - least <= len(self._unknown), f"{least} holders counted to {number}")
@@ -187,9 +189,9 @@ class Holders:
             # Sessions come and go, too. The end of one frees a lock that an outage has left held.
             with (
                 outages.tolerated(*OUTAGES, LockLost, FenceError),
-                contextlib.closing(Lock(ADDRESS, name="lock")) as lock,
+                contextlib.closing(Lock(self._address, name=self._name)) as lock,
             ):
-                shared = AtomicReference(session=lock.session, name="guarded")
+                shared = AtomicReference(session=lock.session, name=self._name)
                 for turn in turns:
                     with outages.timed("a turn with the lock"), lock as token:
                         self._increment(shared.guarded_by(lock), token)

@@ -1,4 +1,4 @@
-"""The etcd clients of `soak.py`. They send JSON over HTTP."""
+"""The loads of etcd clients. They send JSON over HTTP."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import itertools
 import json
 import math
 import time
+import zlib
 from typing import TYPE_CHECKING, Any
 
-from processes import PORTS
-
-from soak_parts.outages import CALL_SECONDS_MAX, outages
-from soak_parts.threads import LEAD_MAX, Threads, require, wait_until
+from long.loads.outages import CALL_SECONDS_MAX, outages
+from long.loads.threads import LEAD_MAX, Threads, require, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-PORT_OFFSET = 100
-"""A replica serves etcd's API so far above its own port."""
+PORTS = 14100, 14101, 14102
+SERVE_ETCD = "--etcd={host}:1410{n}", "--etcd-anonymous"
+"""The options of a cluster that serves etcd's API at these ports."""
 
 VALUE_BYTES = 1000
 
@@ -37,9 +37,6 @@ def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-COUNTER = encoded("counter")
-
-
 def number_of(entry: dict[str, str]) -> int:
     """Return the value of the counter, which must be the number of its writes."""
     number = int(base64.b64decode(entry["value"]))
@@ -50,8 +47,9 @@ def number_of(entry: dict[str, str]) -> int:
 class Client:
     """A connection that moves to the next replica now and then, and after an outage."""
 
-    def __init__(self, first: int) -> None:
+    def __init__(self, host: str, first: int) -> None:
         """Begin with this replica."""
+        self._host = host
         self._ports = itertools.islice(itertools.cycle(PORTS), first, None)
         self._requests = itertools.count(1)
         self._connect()
@@ -101,8 +99,7 @@ class Client:
         return is_outage
 
     def _connect(self) -> None:
-        port = next(self._ports) + PORT_OFFSET
-        self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+        self._connection = http.client.HTTPConnection(self._host, next(self._ports), timeout=30)
 
     def _move(self) -> None:
         self._connection.close()
@@ -110,27 +107,30 @@ class Client:
         self._connect()
 
 
-def serves_etcd(port: int) -> bool:
+def serves_etcd(host: str, n: int) -> bool:
     """Return whether a replica answers a read."""
-    return Client(PORTS.index(port)).send("kv/range", key=COUNTER) is not None
+    return Client(host, n).send("kv/range", key=encoded("any")) is not None
 
 
 class Swaps:
     """Two clients that increment a key by compare-and-swap, and a watcher of that key."""
 
-    def __init__(self, threads: Threads, rate: float) -> None:
+    def __init__(self, threads: Threads, host: str, name: str, rate: float) -> None:
         """Start the clients."""
         self._threads, self._latest = threads, 0
+        self._host, self._key = host, encoded(f"{name} counter")
         self._acknowledged: dict[int, int] = {}
         """The revision of each number."""
         self._unknown: set[int] = set()
         self._watched: list[int] = []
-        self._writers = [threads.start(self._write, Client(it), rate / 2) for it in (1, 2)]
+        self._writers = [threads.start(self._write, Client(host, it), rate / 2) for it in (1, 2)]
         threads.start(self._watch)
 
     def finish(self) -> None:
         """Check that the watcher has seen each acknowledged write, and no refused one."""
-        require(self._read(Client(0))[0] >= len(self._watched), "a watched write is lost")
+        require(
+            self._read(Client(self._host, 0))[0] >= len(self._watched), "a watched write is lost"
+        )
         watched = dict(enumerate(self._watched, 1))
         lost = self._acknowledged.items() - watched.items()
         require(not lost, f"the watcher lacks these numbers and revisions: {sorted(lost)[:20]}")
@@ -138,7 +138,7 @@ class Swaps:
         require(not extra, f"refused swaps have written {sorted(extra)[:20]}")
 
     def _read(self, client: Client) -> tuple[int, str]:
-        least, entries = self._latest, client.read(COUNTER)
+        least, entries = self._latest, client.read(self._key)
         number = number_of(entries[0]) if entries else 0
         require(number >= least, f"etcd's counter is {number} after {least} was written")
         return number, entries[0]["mod_revision"] if entries else "0"
@@ -148,8 +148,8 @@ class Swaps:
             wait_until(lambda: self._latest - len(self._watched) < LEAD_MAX, "the watch continues")
             number, revision = self._read(client)
             number += 1
-            same = {"key": COUNTER, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
-            put = {"key": COUNTER, "value": encoded(str(number).ljust(VALUE_BYTES))}
+            same = {"key": self._key, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
+            put = {"key": self._key, "value": encoded(str(number).ljust(VALUE_BYTES))}
             answer = client.send("kv/txn", compare=[same], success=[{"request_put": put}])
             if answer is None:
                 self._unknown.add(number)
@@ -160,7 +160,7 @@ class Swaps:
                 self._threads.count("swaps")
 
     def _watch(self) -> None:
-        client, watched = Client(0), self._watched
+        client, watched = Client(self._host, 0), self._watched
 
         def has_all() -> bool:
             is_writing = any(it.is_alive() for it in self._writers)
@@ -168,7 +168,7 @@ class Swaps:
 
         while not has_all():
             end = len(watched) + 200
-            for events in client.watch(COUNTER, watched[-1] + 1 if watched else 1):
+            for events in client.watch(self._key, watched[-1] + 1 if watched else 1):
                 for event in events:
                     number = number_of(event["kv"])
                     require(number == len(watched) + 1, f"watched {number} after {len(watched)}")
@@ -181,14 +181,13 @@ class Swaps:
 class Leases:
     """A client whose keys must last as long as their leases, which it renews, revokes or leaves."""
 
-    LASTING = 1 << 40
-    """The lease that is renewed for the whole run."""
-
     SHORT_SECONDS = 5
 
-    def __init__(self, threads: Threads, rate: float) -> None:
+    def __init__(self, threads: Threads, host: str, name: str, rate: float) -> None:
         """Start the client."""
-        self._threads, self._client = threads, Client(0)
+        self._threads, self._client = threads, Client(host, 0)
+        self._name, self._lasting = name, zlib.crc32(name.encode()) << 30
+        """This lease is renewed for the whole run. The others have the following numbers."""
         self._deadlines: dict[int, float] = {}
         """Until when the key of each lease must exist."""
         threads.start(self._lease, rate)
@@ -198,10 +197,11 @@ class Leases:
         wait_until(lambda: not self._leased(), "all leases expire")
 
     def _lease(self, rate: float) -> None:
-        self._grant(self.LASTING, 2 * CALL_SECONDS_MAX)
-        self._deadlines[self.LASTING] = math.inf
-        for lease in self._threads.paced(rate):
-            self._renew(self.LASTING)
+        self._grant(self._lasting, 2 * CALL_SECONDS_MAX)
+        self._deadlines[self._lasting] = math.inf
+        for turn in self._threads.paced(rate):
+            lease = self._lasting + turn
+            self._renew(self._lasting)
             if lease % 2:
                 self._grant(lease, 900)
                 self._renew(lease)
@@ -211,14 +211,15 @@ class Leases:
                 self._grant(lease, self.SHORT_SECONDS)
                 self._check()
             self._threads.count("leases")
-        self._revoke(self.LASTING)
+        self._revoke(self._lasting)
 
     def _grant(self, lease: int, seconds: int) -> None:
         self._deadlines[lease] = time.monotonic() + seconds
         # A repeated request may find that the first one has run.
         self._client.repeat("lease/grant", ID=lease, TTL=seconds, allowed=FAILED_PRECONDITION)
         # The lease may have expired by now. `_check` notices if that was too early.
-        self._client.repeat("kv/put", key=encoded(f"lease/{lease}"), lease=lease, allowed=NOT_FOUND)
+        key = encoded(f"{self._name}/{lease}")
+        self._client.repeat("kv/put", key=key, lease=lease, allowed=NOT_FOUND)
 
     def _renew(self, lease: int) -> None:
         renewed = self._client.repeat("lease/keepalive", ID=lease)
@@ -230,7 +231,7 @@ class Leases:
         require(lease not in self._leased(), f"the key of lease {lease} has outlived it")
 
     def _leased(self) -> set[int]:
-        entries = self._client.read(encoded("lease/"), range_end=encoded("lease0"))
+        entries = self._client.read(encoded(f"{self._name}/"), range_end=encoded(f"{self._name}0"))
         return {int(entry["lease"]) for entry in entries}
 
     def _check(self) -> None:

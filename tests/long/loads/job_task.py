@@ -1,4 +1,4 @@
-"""The task of `jobs_under_faults.py`. It notes each step that it runs, and each result it gets."""
+"""The program of the job workers. It notes each step that it runs, and each result it gets."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import os
 import time
 from typing import Any
 
-from workload import STEPS
-
 from concoord.proxy.jobs import Jobs
 
-jobs = Jobs(os.environ["BENCH_ADDRESS"], name="faults")
-notes = os.open("notes", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+STEPS = 5
+QUEUE = os.environ["JOBS_QUEUE"]
+
+jobs = Jobs(os.environ["JOBS_ADDRESS"], name=QUEUE)
+notes = os.open(f"{QUEUE}.notes", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
 def note(*words: object) -> None:

@@ -1,4 +1,4 @@
-"""Records the errors that the clients of `soak.py` survive, and how long their calls take."""
+"""Records the errors that the clients survive, and how long their calls take."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The threads of `soak.py`: their pace, their counts and their failures."""
+"""The threads of the loads: their pace, their counts and their failures."""
 
 from __future__ import annotations
 
@@ -43,6 +43,9 @@ class Threads:
     def __init__(self) -> None:
         """Start no thread yet."""
         self.stopping = threading.Event()
+        self.unpaused = threading.Event()
+        """While this is clear, no turn of `paced` begins."""
+        self.unpaused.set()
         self.counts = collections.Counter[str]()
         self._lock = threading.Lock()
         self._failures: list[str] = []
@@ -66,6 +69,7 @@ class Threads:
         """Yield 1, 2 and so on until the run stops. It makes up for at most a second of delay."""
         due = time.monotonic()
         for number in itertools.count(1):
+            self.unpaused.wait()
             due = max(due + 1 / per_second, time.monotonic() - 1)
             self._progress[threading.current_thread()] = due
             if self.stopping.wait(due - time.monotonic()):
@@ -77,6 +81,12 @@ class Threads:
         self._progress[threading.current_thread()] = time.monotonic()
         with self._lock:
             self.counts[what] += 1
+
+    def stop(self) -> None:
+        """End the turns, and wait for all threads."""
+        self.stopping.set()
+        self.unpaused.set()
+        wait_until(self.check, "all threads end")
 
     def check(self) -> bool:
         """Raise if a thread has failed or is stuck. Return whether all have ended."""

@@ -1,12 +1,13 @@
-"""The clients of `rolling_upgrade.py`. It runs in the Python of either release.
+"""A client of the rolling upgrade. It runs in the Python of either release.
 
-    python load.py BOOT NAME
+    python client.py BOOT NAME VERSION
 
-Each line of the input is a command, and gets one line of output:
+VERSION is the first cluster version. From 2 on, the loads of the soak test run, too. Each line of
+the input is a command, and gets one line of output:
 
-- `start` starts a thread for each kind of work.
-- `stop` lets each thread make a few more rounds, and ends it.
-- `report` prints what the calls have returned, as JSON.
+- `continue` lets all kinds of work run.
+- `pause` waits until each has made a few more rounds, and pauses it.
+- `report` ends the work, checks it, and prints what the calls have returned, as JSON.
 
 A failed call ends the process. The sessions last from its start to its end.
 """
@@ -15,18 +16,17 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import itertools
 import json
-import os
 import queue
 import re
 import sys
-import threading
 import time
-import traceback
+from pathlib import Path
 
 from depot import UnknownParcelError
 from extremes import Extremes
+from long.loads.outages import outages
+from long.loads.threads import Threads, wait_until
 from released.readings import READS, Objects
 
 import concoord
@@ -34,10 +34,11 @@ from concoord.exception import FenceError, RateLimitedError, ResultTooLargeError
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
 
-BOOT, NAME = sys.argv[1:]
+BOOT, NAME, VERSION = sys.argv[1:]
 FINAL_ROUNDS = 3
 PAUSE_SECONDS = 0.1
 """Between rounds. A replica that restarts can then catch up, even on a slow host."""
+TRANSFERS_PER_SECOND = 10
 PERIOD_MS = 200
 """The interval of the schedule, and that of the rate limit."""
 TOO_LARGE = 5 << 20
@@ -194,33 +195,51 @@ WORK = [
     *(run_schedule, limit, use_built_in_objects, watch),
     *(depend_on_version, watch_hosted),
 ]
-rounds = {work: itertools.count() for work in WORK}
 
 
-def repeat(work, is_stopping: threading.Event) -> None:
-    try:
-        while not is_stopping.is_set():
-            work(next(rounds[work]))
-            time.sleep(PAUSE_SECONDS)
-        for _ in range(FINAL_ROUNDS):
-            work(next(rounds[work]))
-    except BaseException:
-        traceback.print_exc()
-        os._exit(1)
+def repeat(work) -> None:
+    for turn in threads.paced(1 / PAUSE_SECONDS):
+        work(turn - 1)
+        threads.count(work.__name__)
+        time.sleep(PAUSE_SECONDS)
+
+
+def pause() -> None:
+    exceed_limits()
+    kinds = [work.__name__ for work in WORK] + list(mixed.COUNTED if mixed else ())
+    before = threads.counts.copy()
+
+    def has_advanced() -> bool:
+        threads.check()
+        assert not outages.errors, f"calls have failed: {outages.errors}"
+        return all(threads.counts[kind] >= before[kind] + FINAL_ROUNDS for kind in kinds)
+
+    wait_until(has_advanced, "each kind of work advances")
+    threads.unpaused.clear()
+
+
+def report() -> dict[str, list]:
+    threads.stop()
+    if mixed:
+        mixed.finish()
+    problems = list(outages.judge(kills=0))
+    assert not problems, problems
+    return results
 
 
 watched = Objects(session, f"watched by {NAME}").Map
 changes = watched.watch()
-with Objects(session, f"held by {NAME}").Lock:
+threads, mixed = Threads(), None
+threads.unpaused.clear()
+for each in WORK:
+    threads.start(repeat, each)
+if int(VERSION) > 1:
+    # Release 2.0 lacks what this imports.
+    from long.loads.mixed import MixedLoad
+
+    mixed = MixedLoad(threads, BOOT, f"mixed-{NAME}", TRANSFERS_PER_SECOND, Path())
+
+COMMANDS = {"continue": threads.unpaused.set, "pause": pause, "report": report}
+with Objects(session, f"held by {NAME}").Lock, contextlib.redirect_stdout(sys.stderr):
     for line in sys.stdin:
-        if line == "start\n":
-            stopping = threading.Event()
-            threads = [threading.Thread(target=repeat, args=(it, stopping)) for it in WORK]
-            for thread in threads:
-                thread.start()
-        elif line == "stop\n":
-            exceed_limits()
-            stopping.set()
-            for thread in threads:
-                thread.join()
-        print(json.dumps(results) if line == "report\n" else "done", flush=True)
+        print(json.dumps(COMMANDS[line.strip()]()), file=sys.__stdout__, flush=True)

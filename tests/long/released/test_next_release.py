@@ -1,133 +1,79 @@
-"""Mix two releases in one cluster under load. `make test-upgrade` builds them and runs this.
+"""Mixes this build and a next release in one cluster under load.
 
-The new release has protocol version 3: see `crates/concoord-core/tests/next_version.patch`.
+That release has one more version: see `crates/concoord-core/tests/next_version.patch`.
 """
 
-from __future__ import annotations
-
-import json
-import os
-import subprocess
-import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from pathlib import Path
 
-OLD, NEW = sys.argv[1:]
-ADDRESSES = [f"127.77.{os.getpid() % 256}.{n}:14000" for n in (1, 2, 3)]
-BOOT = ("-b", ",".join(ADDRESSES))
+import pytest
+from long.released.builds import next_program
+from released.readings import VERSION
+from support.cluster import DURABLE, THIS_BUILD, Cluster
 
-
-def run(program: str, *arguments: str) -> str:
-    """Run a command against the cluster. It must succeed."""
-    return subprocess.check_output([program, *arguments, *BOOT], text=True, timeout=60).strip()
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 
-def cluster_version() -> int:
-    """Ask with the old release, which must understand the new one."""
-    return json.loads(run(OLD, "status", "--json"))["version"]
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(tmp_path, DURABLE, "-oconcoord.object.counter.Counter", size=3) as cluster:
+        yield cluster
 
 
-class Cluster(ExitStack):
-    """Three durable replicas, and three clients that increment the counter."""
+def test_cluster_moves_to_the_next_release_and_back_and_then_raises_its_version(cluster):
+    old, new = THIS_BUILD, [next_program()]
+    clients, results = [old] * 3, []
 
-    def __init__(self) -> None:
-        """Create the folder."""
-        super().__init__()
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.log = self.folder / "log"
-        self.replicas: dict[int, subprocess.Popen[str]] = {}
-        self.clients = [OLD] * 3
-        self.results: list[list[str]] = [[], [], []]
+    def increment(program) -> None:
+        results.append(cluster.ask("call", "increment", program=program).strip())
 
-    def spawn(self, *command: str) -> subprocess.Popen[str]:
-        """Start a process, which is killed at the end."""
-        with self.log.open("a") as log:
-            pipe = subprocess.PIPE
-            process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, text=True)
-        self.callback(self.enter_context(process).kill)
-        return process
+    def replace(n: int, program) -> None:
+        if cluster.replicas[n].returncode is None:
+            cluster.stop(n)
+        cluster.serve([n], program=program)
+        clients[n] = program
+        time.sleep(1)
 
-    def start(self, n: int, program: str) -> subprocess.Popen[str]:
-        """Start a replica, after stopping its last process."""
-        if n in self.replicas:
-            self.replicas[n].terminate()
-            self.replicas[n].wait()
-        command = [
-            "replica",
-            "-o",
-            "concoord.object.counter.Counter",
-            "-a",
-            ADDRESSES[n].split(":")[0],
-        ]
-        self.replicas[n] = self.spawn(program, *command, *BOOT, "--data-dir", f"{self.folder}/{n}")
-        return self.replicas[n]
-
-    def exchange(self, n: int, program: str) -> None:
-        """Exchange a replica and then a client, under load."""
+    def exchange(n: int, program) -> None:
+        """Replace a replica and then a client, under load."""
         with ThreadPoolExecutor() as threads:
-            started = threads.submit(lambda: self.start(n, program).stdout.readline())
-            while not started.done():
-                list(threads.map(self.increment, range(3)))
-            assert "connected." in started.result(), self.log.read_text()
-            self.clients[n] = program
-            end = time.monotonic() + 1
-            while time.monotonic() < end:
-                list(threads.map(self.increment, range(3)))
-        print(f"replica and client {n}: {Path(program).name}, cluster version {cluster_version()}")
+            replaced = threads.submit(replace, n, program)
+            while not replaced.done():
+                list(threads.map(increment, clients))
+            replaced.result()
 
-    def increment(self, client: int) -> None:
-        """Make a call, and record its result."""
-        self.results[client].append(run(self.clients[client], "call", "increment"))
+    def is_logged(text: str) -> bool:
+        return any(text in cluster.log(n) for n in range(3))
 
-
-def main(cluster: Cluster) -> None:
-    """Go forward and back, then forward with all replicas."""
-    for replica in [cluster.start(n, OLD) for n in range(3)]:
-        assert "connected." in replica.stdout.readline()
+    cluster.serve(range(3))
     holders = [
-        cluster.spawn(each, "lock", *BOOT, Path(each).name, "--", "cat") for each in (OLD, NEW)
+        cluster.spawn(name, *program, "lock", "-b", cluster.bootstrap, name, "--", "cat")
+        for name, program in [("old", old), ("new", new)]
     ]
 
     # One old replica always remains.
-    for n, program in [
-        (0, NEW),
-        (1, NEW),
-        (0, OLD),
-        (2, NEW),
-        (1, OLD),
-        (2, OLD),
-        (0, NEW),
-        (1, NEW),
-    ]:
-        cluster.exchange(n, program)
-        assert cluster_version() == 2
-    assert "received the new message" in cluster.log.read_text()
-    assert "applied the new entry" not in cluster.log.read_text()
-    assert not any(result.isdigit() for results in cluster.results for result in results)
+    moves = (0, new), (1, new), (0, old), (2, new), (1, old), (2, old), (0, new), (1, new)
+    for n, program in moves:
+        exchange(n, program)
+        assert cluster.status()["version"] == VERSION
+    assert is_logged("received the new message")
+    assert not is_logged("applied the new entry")
+    assert not any(map(str.isdigit, results))
 
-    cluster.exchange(2, NEW)
-    while cluster_version() == 2 or "applied the new entry" not in cluster.log.read_text():
-        time.sleep(0.1)
+    exchange(2, new)
+    cluster.until(lambda: cluster.status()["version"] == VERSION + 1)
+    cluster.until(lambda: "applied the new entry" in cluster.log(0))
 
     # The old release now refuses the data folder, and leaves it intact.
-    assert cluster.start(0, OLD).wait(30) != 0
-    assert "the cluster uses protocol version 3" in cluster.log.read_text()
-    cluster.exchange(0, NEW)
+    cluster.stop(0)
+    assert cluster.launch(0, "replica", "-b", cluster.bootstrap).wait(30) != 0
+    assert f"the cluster uses protocol version {VERSION + 1}" in cluster.log(0)
+    exchange(0, new)
 
     # Each call took effect once, and the result changed at one point of the log.
-    results = [result for results in cluster.results for result in results]
-    results.append(run(OLD, "call", "increment"))
+    increment(old)
     values = sorted(int(result) for result in results if result.isdigit())
     assert values == list(range(values[0], len(results) + 1))
     for holder in holders:
         holder.communicate()
         assert holder.returncode == 0, "a client has lost its lock"
-    print(f"{len(results)} calls, none failed; the result changed at call {values[0]}")
-
-
-if __name__ == "__main__":
-    with Cluster() as running:
-        main(running)

@@ -1,18 +1,36 @@
-"""Checks what the jobs of `job_programs/under_faults.py` have stored."""
+"""Starts workers for `job_task.py`, and checks what their jobs have stored."""
 
 from __future__ import annotations
 
 import collections
 import contextlib
+import subprocess
 from typing import TYPE_CHECKING, Any
+
+from support.paths import TESTS
 
 from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
+    from support.cluster import Cluster, Process
+
     from concoord.proxy.jobs import Jobs
+
+JOBS = "concoord.object.jobs.Jobs"
+
+
+def start_worker(
+    cluster: Cluster, queue: str, *words: object, program: Sequence[str] = (), **options: Any
+) -> Process:
+    """Start a job worker. It writes `QUEUE.notes` in the folder of the cluster."""
+    variables = f"PYTHONPATH={TESTS}", f"JOBS_ADDRESS={cluster.bootstrap}", f"JOBS_QUEUE={queue}"
+    command = *(program or cluster.program), "worker", "long.loads.job_task:jobs", *words
+    return cluster.spawn(
+        "workers", "env", *variables, *command, stdout=subprocess.DEVNULL, **options
+    )
 
 
 def patiently(call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
