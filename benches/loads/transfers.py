@@ -1,36 +1,26 @@
-"""Measure transfers per second of three durable replicas, and of one PostgreSQL.
-
-    python scripts/bench_transfers.py --program target/release/concoord
+"""Transfers per second of three durable replicas, beside PostgreSQL; 5 minutes.
 
 A round measures one load on each system in turn. A figure is the median over all rounds.
-`docs/performance.md` describes the method.
 """
 
-from __future__ import annotations
-
-import argparse
-import contextlib
 import json
-import os
 import re
 import resource
-import shutil
-import signal
-import subprocess
 import sys
-import tempfile
-import time
+from argparse import Namespace
+from collections.abc import Callable
 from pathlib import Path
-from statistics import median
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any
 
-from processes import running_replicas
+from runner import builds, servers
+from runner.builds import PYTHON, output
+from runner.rounds import Figures, alternate, medians, spread
+from runner.servers import FOLDER
+from runner.tables import Rows
+from support.cluster import DURABLE, Cluster
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-ACCOUNTS = (10, 100_000)
 CLIENTS = (1, 64)
+RATE = "transfers/s"
 
 OPENING = 1_000_000
 """The first balance of each account. Transfers of 1 never overdraw it."""
@@ -94,39 +84,39 @@ SELECT transfer(:source, :target, 1);
 """
 
 SETTINGS = (
-    "fsync=on",
-    "synchronous_commit=on",
-    # Clients use a Unix socket, as those of the replicas do.
-    "listen_addresses=",
-)
-
-TRANSFER_SETTINGS = (
     # A scan of a small table would conflict with all other serializable transactions.
-    "enable_seqscan=off",
+    "--enable_seqscan=off",
     # Otherwise each retry is logged.
-    "log_min_messages=fatal",
+    "--log_min_messages=fatal",
 )
 
 
-class Figures(NamedTuple):
-    """The results of one load on one system."""
+def options(add: Callable) -> None:
+    add("--python", **PYTHON)
+    add("--folder", **FOLDER)
+    add("--accounts", type=int, nargs="+", default=(10, 100_000))
+    add("--rounds", type=int, default=5)
+    add("--seconds", type=int, default=4, help="how long each load runs")
 
-    per_second: float
-    retries_per_transfer: float
-    generator_us_per_transfer: float
-    """The processor time of the load generator."""
 
-
-class System(Protocol):
-    """Accounts, and a load generator for them."""
-
-    name: str
-
-    def transfer(self, clients: int, seconds: int) -> Figures:
-        """Let clients transfer 1 between two random accounts, again and again."""
-
-    def balances(self) -> list[int]:
-        """Return the balances of all accounts."""
+def run(options: Namespace) -> Rows:
+    build = builds.package(options.program, options.python)
+    for accounts in options.accounts:
+        with (
+            servers.replicas(build, CLASS, DURABLE, count=0, disk=options.folder) as ours,
+            servers.postgresql(options.folder, *SETTINGS) as (theirs, _),
+        ):
+            systems = [
+                ConCoord(ours, accounts, replicas=3),
+                PostgreSQL(theirs.folder, accounts, "serializable"),
+                PostgreSQL(theirs.folder, accounts, "read committed"),
+            ]
+            for clients in CLIENTS:
+                for row in compare(systems, clients, options):
+                    yield {"accounts": accounts, "clients": clients, **row}
+            for system in systems:
+                check(system, accounts)
+    print("\nAll totals are right.")
 
 
 class ConCoord:
@@ -134,153 +124,86 @@ class ConCoord:
 
     name = "ConCoord, 3 replicas"
 
-    def __init__(self, program: Path, address: str, accounts: int) -> None:
-        """Open the accounts."""
-        self._program, self._address, self._accounts = program, address, accounts
+    def __init__(self, cluster: Cluster, accounts: int, replicas: int) -> None:
+        """Start the replicas, and open the accounts."""
+        (cluster.folder / "accounts.py").write_text(SOURCE)
+        cluster.start(CLASS, replicas)
+        self._cluster = cluster
+        self.bench = [*cluster.program, "bench", "-b", cluster.bootstrap, "-o", CLASS, "--json"]
+        self.bench += ["--method", "transfer", "--args", '["{other}", 1]', "--names", accounts]
         self._pages = [(it, min(it + PAGE, accounts)) for it in range(0, accounts, PAGE)]
         for page in self._pages:
             self._call("open_all", *page, OPENING)
 
-    def transfer(self, clients: int, seconds: int) -> Figures:
-        """Run `concoord bench`."""
-        command = [self._program, "bench", "-b", self._address, "-o", CLASS, "--json"]
-        command += ["--method", "transfer", "--args", '["{other}", 1]', "--names", self._accounts]
-        output, used_us = run(*command, "--clients", clients, "--seconds", seconds)
-        result = json.loads(output)
+    def transfer(self, clients: int, seconds: int) -> tuple[float, ...]:
+        """Run `concoord bench`. Return the rate, the transfers and the retries."""
+        result = json.loads(output(*self.bench, "--clients", clients, "--seconds", seconds))
         if result["unknown"]:
             sys.exit(f"{result['unknown']} transfers got no reply in time")
-        return Figures(result["calls_per_second"], 0, used_us / result["calls"])
+        return result["calls_per_second"], result["calls"], 0
 
     def balances(self) -> list[int]:
         """Read the accounts in pages."""
         return [balance for page in self._pages for balance in self._call("read_all", *page)]
 
     def _call(self, method: str, *args: int) -> Any:
-        command = [self._program, "call", "-b", self._address, "--json", method, json.dumps(args)]
-        return json.loads(run(*command)[0])["returned"]
+        return json.loads(self._cluster.ask("call", "--json", method, list(args)))["returned"]
 
 
 class PostgreSQL:
     """Accounts as rows, in a database of their own with one isolation level."""
 
-    def __init__(self, programs: Path, folder: str, accounts: int, isolation: str) -> None:
+    def __init__(self, folder: Path, accounts: int, isolation: str) -> None:
         """Open the accounts."""
         self.name = f"PostgreSQL, {isolation}"
-        self._programs, self._accounts = programs, accounts
-        self._server = ["--host", folder, "--username", "bench"]
+        self._folder, self._accounts = folder, accounts
         self._database = isolation.replace(" ", "_")
-        run(programs / "createdb", *self._server, self._database)
+        self._run("createdb", "")
         setting = f"default_transaction_isolation = '{isolation}'"
         self._sql(f"ALTER DATABASE {self._database} SET {setting}")
         self._sql(SCHEMA.format(accounts=accounts, opening=OPENING))
 
-    def transfer(self, clients: int, seconds: int) -> Figures:
+    def transfer(self, clients: int, seconds: int) -> tuple[float, ...]:
         """Run `pgbench`, which repeats a transfer after each serialization failure."""
-        command = [self._programs / "pgbench", *self._server, "--no-vacuum", "--file=-"]
-        command += ["--protocol=prepared", "--max-tries=0", f"--define=accounts={self._accounts}"]
-        command += [f"--client={clients}", f"--time={seconds}", self._database]
-        output, used_us = run(*command, stdin=PGBENCH_SCRIPT)
-        if "tps =" not in output:
-            sys.exit(f"pgbench made no transfer. On a busy machine, raise --seconds.\n{output}")
-        per_second, retries, transfers = (
-            float(re.findall(rf"{label} ([\d.]+)", output)[0])
-            for label in ("tps =", "total number of retries:", "actually processed:")
-        )
-        return Figures(per_second, retries / transfers, used_us / transfers)
+        words = ["--no-vacuum", "--file=-", "--protocol=prepared", "--max-tries=0"]
+        words += [f"--define=accounts={self._accounts}", f"--client={clients}", f"--time={seconds}"]
+        report = self._run("pgbench", PGBENCH_SCRIPT, *words)
+        if "tps =" not in report:
+            sys.exit(f"pgbench made no transfer. On a busy machine, raise --seconds.\n{report}")
+        labels = "tps =", "actually processed:", "total number of retries:"
+        return tuple(float(re.findall(rf"{label} ([\d.]+)", report)[0]) for label in labels)
 
     def balances(self) -> list[int]:
         """Read the table."""
         return [int(line) for line in self._sql("SELECT balance FROM accounts").split()]
 
     def _sql(self, text: str) -> str:
-        command = [self._programs / "psql", *self._server, "--no-psqlrc", "--tuples-only"]
-        return run(*command, "--set=ON_ERROR_STOP=1", self._database, stdin=text)[0]
+        return self._run("psql", text, "--no-psqlrc", "--tuples-only", "--set=ON_ERROR_STOP=1")
+
+    def _run(self, program: str, text: str, *words: str) -> str:
+        place = "--host", self._folder, "--username=bench", self._database
+        return output(servers.postgresql_program(program), *words, *place, input=text)
 
 
-def run(*command: object, stdin: str = "", **options: Any) -> tuple[str, float]:
-    """Run a command. Return its output, and its processor time in µs."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    words = [str(word) for word in command]
-    done = subprocess.run(
-        words, input=stdin, capture_output=True, text=True, check=False, **options
-    )
-    if done.returncode:
-        sys.exit(f"{' '.join(words)} failed:\n{done.stdout}{done.stderr}")
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return done.stdout, (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime) * 1e6
+System = ConCoord | PostgreSQL
 
 
-def postgresql_programs() -> Path:
-    """Return the folder with the programs of the newest PostgreSQL."""
-    found = Path("/usr/lib/postgresql").glob("*/bin/pgbench")
-    programs = max((it.parent for it in found), key=lambda it: float(it.parent.name), default=None)
-    if programs is None:
-        sys.exit("this needs Debian's package postgresql, in version 15 or later")
-    return programs
+def compare(systems: list[System], clients: int, options: Namespace) -> Rows:
+    """Let clients transfer 1 between two random accounts, again and again."""
 
+    def measure(system: System, clients: int) -> Figures:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        rate, transfers, retries = system.transfer(clients, options.seconds)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+        costs = {"retries": retries, "generator µs": used * 1e6}
+        return {RATE: rate, **{f"{name}/transfer": it / transfers for name, it in costs.items()}}
 
-@contextlib.contextmanager
-def running_postgresql(programs: Path, folder: str, settings: tuple[str, ...]) -> Iterator[int]:
-    """Run a durable PostgreSQL with its data and its socket in a folder. Yield its process id."""
-    options: dict[str, Any] = {"cwd": folder}
-    # It refuses to run as root.
-    if os.geteuid() == 0:
-        options["user"] = "nobody"
-        shutil.chown(folder, "nobody")
-    run(programs / "initdb", "--auth=trust", "--username=bench", "data", **options)
-    command = [programs / "postgres", "-D", "data", "-k", folder]
-    command += [f"--{it}" for it in (*SETTINGS, *settings)]
-    log = Path(folder, "log")
-    with log.open("w") as file, subprocess.Popen(command, stderr=file, **options) as server:
-        try:
-            is_ready = [programs / "pg_isready", "--quiet", "--host", folder, "--username=bench"]
-            while subprocess.call([*is_ready, "--dbname=postgres"]):
-                if server.poll() is not None:
-                    sys.exit(f"PostgreSQL did not start:\n{log.read_text()}")
-                time.sleep(0.1)
-            yield server.pid
-        finally:
-            server.send_signal(signal.SIGINT)
-
-
-@contextlib.contextmanager
-def running_systems(options: argparse.Namespace, accounts: int) -> Iterator[list[System]]:
-    """Run all systems with so many accounts, on the same disk."""
-    programs = postgresql_programs()
-    program, python = options.program.absolute(), options.python.absolute()
-    with contextlib.ExitStack() as stack:
-        ours, theirs = (
-            stack.enter_context(
-                tempfile.TemporaryDirectory(prefix=it, dir=options.folder.resolve())
-            )
-            for it in ("concoord-", "postgresql-")
-        )
-        Path(ours, "accounts.py").write_text(SOURCE)
-        replicas = running_replicas(program, python, CLASS, ours, durable=True)
-        address, _ = stack.enter_context(replicas)
-        stack.enter_context(running_postgresql(programs, theirs, TRANSFER_SETTINGS))
-        yield [
-            ConCoord(program, address, accounts),
-            PostgreSQL(programs, theirs, accounts, "serializable"),
-            PostgreSQL(programs, theirs, accounts, "read committed"),
-        ]
-
-
-def compare(systems: list[System], clients: int, options: argparse.Namespace) -> None:
-    """Measure one load, and print a row for each system."""
-    _warm_up, *rounds = (
-        [system.transfer(clients, options.seconds) for system in systems]
-        for _ in range(1 + options.rounds)
-    )
-    ours = median(figures[0].per_second for figures in rounds)
-    for system, figures in zip(systems, zip(*rounds, strict=True), strict=True):
-        rates, retries, generator_us = zip(*figures, strict=True)
-        spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        print(
-            f"  {system.name:28}{median(rates):12,.0f}{spread:>20}{ours / median(rates):15.2f}"
-            f"{median(retries):10.2f}{median(generator_us):14.1f}",
-            flush=True,
-        )
+    results = alternate(measure, systems, [clients], options.rounds, warm_ups=1)[clients]
+    for name, rounds in results.items():
+        ratio = medians(results[ConCoord.name])[RATE] / medians(rounds)[RATE]
+        range_and_ratio = {"rates of rounds": spread(rounds, RATE), "ConCoord/this": ratio}
+        yield {"system": name, **medians(rounds), **range_and_ratio}
 
 
 def check(system: System, accounts: int) -> None:
@@ -290,35 +213,3 @@ def check(system: System, accounts: int) -> None:
         sys.exit(f"{system.name}: {len(balances):,} accounts have a total of {sum(balances):,}")
     if set(balances) == {OPENING}:
         sys.exit(f"{system.name}: no balance has changed")
-
-
-def main() -> None:
-    """Measure all loads, and print a table."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    python = Path(sys.executable)
-    add = parser.add_argument
-    add("--program", type=Path, default=python.with_name("concoord"), help="what to measure")
-    add("--python", type=Path, default=python, help="for workers, with the same build of concoord")
-    add("--folder", type=Path, default=Path("/var/tmp"), help="on the disk for all data")  # noqa: S108 - for temporary folders
-    add("--accounts", type=int, nargs="+", default=ACCOUNTS)
-    add("--rounds", type=int, default=5)
-    add("--seconds", type=int, default=4, help="how long each load runs")
-    options = parser.parse_args()
-    # As after Ctrl-C, end the servers and delete their data.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    print(
-        f"{'':30}{'transfers/s':>12}{'rounds':>20}{'ConCoord/this':>15}{'retries':>10}"
-        f"{'generator µs':>14}\n{'(both per transfer)':>101}"
-    )
-    for accounts in options.accounts:
-        with running_systems(options, accounts) as systems:
-            for clients in CLIENTS:
-                print(f"accounts: {accounts:,}, clients: {clients}", flush=True)
-                compare(systems, clients, options)
-            for system in systems:
-                check(system, accounts)
-    print("All totals are right.")
-
-
-if __name__ == "__main__":
-    main()

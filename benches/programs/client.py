@@ -3,7 +3,7 @@
     python client.py thread|tasks CLIENTS SECONDS redis|CLASS ADDRESS
     python client.py fill FIRST END ADDRESS
 
-It runs in a folder with `hosted.py`, and imports only the client that it measures.
+It imports only the client that it measures.
 """
 
 from __future__ import annotations
@@ -94,7 +94,6 @@ async def fill(first: int, end: int, address: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.path[0] = ""
     match sys.argv[1:]:
         case ["thread", "1", seconds, target, address]:
             call_in_thread(float(seconds), target, address)

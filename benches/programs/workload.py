@@ -1,4 +1,4 @@
-"""What the programs of `bench_jobs.py` share: the steps, and the process that starts the jobs."""
+"""What the programs of `loads/jobs.py` share: the steps, and the process that starts the jobs."""
 
 from __future__ import annotations
 

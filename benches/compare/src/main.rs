@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `compare locks JSON [OPTIONS]` | many clients compete for one lock of ConCoord, etcd and ZooKeeper in memory |
 //! | `compare etcd JSON [OPTIONS]` | etcd's client calls both ConCoord and etcd, with their data beside `JSON` |
-//! | `compare load CLIENTS SECONDS SERVER` | calls etcd or Redis, for `scripts/compare.py` |
+//! | `compare load CLIENTS SECONDS SERVER` | calls etcd or Redis, for `benches/run compare` |
 //! | `compare delay SECONDS` | delays packets, for the same |
 //!
 //! `JSON` is the file for the results.

@@ -1,26 +1,20 @@
 """The four parts of the comparison. Each returns the figures of all its rounds."""
 
-from __future__ import annotations
-
 import contextlib
-import subprocess
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from processes import Host, memory_of
-from revisions import COUNTER, HOSTED, Variant
+from loads.compare.network import distant_hosts, measure_round_trip_ms
+from loads.compare.systems import CLIENT, Load, Programs, Server
+from loads.revisions import COUNTER, HOSTED
+from runner.builds import Build
+from runner.rounds import Figures, Rounds, alternate
+from runner.servers import LOCAL, Host
+from support.processes import MIB, memory_of
 
-from compare_parts.network import distant_hosts, measure_round_trip_ms
-from compare_parts.servers import CLIENT, LOCAL, Figures, Load, Programs, Server
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    Starting = list[contextlib.AbstractContextManager[Server]]
-
-Rounds = dict[str, dict[str, list[Figures]]]
-"""For each load and each system, the figures of each round."""
+Starting = list[contextlib.AbstractContextManager[Server]]
 
 WARM_UP_SECONDS = 0.5
 
@@ -33,7 +27,7 @@ class Measurements:
     rounds: int
     seconds: float
 
-    def ratios(self, variants: list[Variant]) -> Rounds:
+    def ratios(self, variants: list[Build]) -> Rounds:
         """Measure these builds beside Redis in memory, and beside etcd on the disk."""
         programs, figures = self.programs, {}
         hosted = {"hosted, thread": Load(1, "thread"), "hosted, tasks": Load(100, "tasks")}
@@ -67,16 +61,16 @@ class Measurements:
         with self.programs.running_concoord(variant, "hosted.Account", durable=True) as server:
             for count in counts:
                 print(f"filling {count:,} objects", file=sys.stderr)
-                fill = [variant.python, CLIENT, "fill", str(filled), str(count), server.address]
-                subprocess.run(fill, cwd=server.folder, check=True)
+                fill = CLIENT, "fill", filled, count, server.cluster.bootstrap
+                server.cluster.output(*fill, program=[variant.python])
                 filled, words = count, ("--method", "deposit", "--names", str(count))
                 loads = {str(clients): Load(clients, words=words) for clients in (1, 64)}
                 results[str(count)] = figures = self._alternate([server], loads)
-                memory = max(memory_of(process.pid) for process in server.processes)
-                figures["memory"] = {server.name: [{"mib": memory / 2**20}]}
+                memory = max(map(memory_of, server.pids))
+                figures["memory"] = {server.name: [{"mib": memory / MIB}]}
         return results
 
-    def _durable(self, hosts: Sequence[Host], variants: Sequence[Variant] = ()) -> Starting:
+    def _durable(self, hosts: Sequence[Host], variants: Sequence[Build] = ()) -> Starting:
         programs = self.programs
         ours = [
             programs.running_concoord(variant, COUNTER, durable=True, hosts=hosts)
@@ -89,14 +83,9 @@ class Measurements:
             return self._alternate([stack.enter_context(system) for system in systems], loads)
 
     def _alternate(self, servers: list[Server], loads: dict[str, Load]) -> Rounds:
-        """Give each load to one server after the other. Each round begins with another server."""
-        figures: Rounds = {name: {server.name: [] for server in servers} for name in loads}
+        def measure(server: Server, load: str) -> Figures:
+            return server.measure(loads[load], self.seconds)
+
         for server in servers:
             server.measure(max(loads.values()), min(self.seconds, WARM_UP_SECONDS))
-        for number in range(self.rounds):
-            print(f"round {number + 1} of {self.rounds}: {'; '.join(loads)}", file=sys.stderr)
-            first = number % len(servers)
-            for name, load in loads.items():
-                for server in servers[first:] + servers[:first]:
-                    figures[name][server.name].append(server.measure(load, self.seconds))
-        return figures
+        return alternate(measure, servers, loads, self.rounds, rotation=1)

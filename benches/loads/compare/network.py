@@ -14,14 +14,14 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from processes import REPLICAS, Host, run
+from runner.builds import output
+from runner.servers import Host
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 TUN = Path("/dev/net/tun")
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x4004_54CA, 0x1, 0x1000  # <linux/if_tun.h>
-ADDRESSES = [f"10.77.{number}.2" for number in range(REPLICAS)]
 
 # A closed port refuses a connection after one round trip.
 PROBE = """
@@ -54,12 +54,12 @@ def distant_hosts(generator: Path, round_trip_ms: float) -> Iterator[list[Host]]
             Path("/proc/sys/net/ipv4", setting).write_text(value)
         command = [generator, "delay", str(round_trip_ms / 2000)]
         stack.callback(stack.enter_context(subprocess.Popen(command, stdin=device)).kill)
-        yield [stack.enter_context(_host(number)) for number in range(REPLICAS)]
+        yield [stack.enter_context(_host(number)) for number in range(3)]
 
 
 def measure_round_trip_ms(hosts: list[Host]) -> float:
     """Return the median between two idle hosts."""
-    return float(run(*hosts[0].prefix, sys.executable, "-c", PROBE, hosts[1].address))
+    return float(output(*hosts[0].prefix, sys.executable, "-c", PROBE, hosts[1].address))
 
 
 @contextlib.contextmanager
@@ -70,7 +70,7 @@ def _host(number: int) -> Iterator[Host]:
     with subprocess.Popen(command, stdin=pipe, stdout=pipe) as holder:
         assert holder.stdout is not None
         holder.stdout.readline()
-        host = Host(ADDRESSES[number], ("nsenter", f"--net=/proc/{holder.pid}/ns/net"))
+        host = Host(f"10.77.{number}.2", ("nsenter", f"--net=/proc/{holder.pid}/ns/net"))
         link, router = f"host{number}", f"10.77.{number}.1"
         _ip(f"link add {link} type veth peer name eth0 netns {holder.pid}")
         _ip(f"address add {router}/24 dev {link}")
@@ -89,4 +89,4 @@ def _host(number: int) -> Iterator[Host]:
 
 
 def _ip(words: str, host: Host | None = None) -> None:
-    run(*(host.prefix if host else ()), "ip", *words.split())
+    output(*(host.prefix if host else ()), "ip", *words.split())

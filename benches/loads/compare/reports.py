@@ -6,11 +6,11 @@ import math
 from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from compare_parts.plots import Panel, svg
+from loads.compare.plots import Panel, svg
+from runner.tables import table
 
 if TYPE_CHECKING:
-    from compare_parts.measurements import Rounds
-    from compare_parts.servers import Figures
+    from runner.rounds import Figures, Rounds
 
 RATE, P50, P99, CPU = "calls_per_second", "p50_us", "p99_us", "cpu_us"
 PLAIN = "etcd without TLS"
@@ -49,13 +49,13 @@ def ratios(figures: Rounds, redis_name: str, base: str | None) -> Report:
         for title, load, figure, other in RATIOS
     ]
     head = ["load", "against", "its figure", *(it for name in ours for it in (name, "ratio"))]
-    table = _table(head, rows)
+    text = table(head, rows)
     if base is not None:
         ours.remove(base)
         rows = [[load, *_beside(systems, CPU, base, ours)] for load, systems in figures.items()]
         head = ["processor µs per call", base, *(it for name in ours for it in (name, "ratio"))]
-        table += f"\n\n{_table(head, rows)}"
-    return Report(table)
+        text += f"\n\n{table(head, rows)}"
+    return Report(text)
 
 
 def _beside(
@@ -86,8 +86,8 @@ def latency(figures: Rounds) -> Report:
         return Panel(title, lines, log_y=True)
 
     panels = [panel("p50, ms", P50, 1000), panel("p99, ms", P99, 1000), panel("calls/s", RATE, 1)]
-    table = _table(["clients", "system", *RATE_AND_LATENCY], _rows(figures))
-    return Report(table, svg("Latency against load: durable, with TLS", "clients", panels))
+    text = table(["clients", "system", *RATE_AND_LATENCY], _rows(figures))
+    return Report(text, svg("Latency against load: durable, with TLS", "clients", panels))
 
 
 def distance(results: list[dict[str, Any]]) -> Report:
@@ -98,7 +98,7 @@ def distance(results: list[dict[str, Any]]) -> Report:
         for row in _rows(result["loads"])
     ]
     head = ["round trip, ms (measured)", "clients", "system", *RATE_AND_LATENCY]
-    return Report(_table(head, rows))
+    return Report(table(head, rows))
 
 
 def objects(results: dict[str, Rounds]) -> Report:
@@ -120,7 +120,7 @@ def objects(results: dict[str, Rounds]) -> Report:
     ]
     panels = [Panel(title, {name: points}) for title, points in list(columns.items())[:3]]
     plot = svg("Cost against the number of hosted objects", "objects", panels)
-    return Report(_table(["objects", *columns], rows), plot)
+    return Report(table(["objects", *columns], rows), plot)
 
 
 def _rows(figures: Rounds) -> list[list[Any]]:
@@ -148,14 +148,3 @@ def _overall(rounds: list[Figures], figure: str) -> float:
 def _ratio(own: float, theirs: float) -> float:
     # A very short round can take less than one tick of processor time.
     return own / theirs if theirs else math.nan
-
-
-def _table(head: list[str], rows: list[list[Any]]) -> str:
-    lines = [head, ["---"] * len(head), *rows]
-    return "\n".join(f"| {' | '.join(map(_cell, line))} |" for line in lines)
-
-
-def _cell(value: str | float) -> str:
-    if isinstance(value, str):
-        return value
-    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"

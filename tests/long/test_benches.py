@@ -1,0 +1,52 @@
+"""Each benchmark runs at a tiny size with this build. The runner installs the other systems."""
+
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support.needs import require
+from support.paths import ROOT
+
+# The time includes the build of `benches/compare`.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+
+PROGRAM = Path(sys.executable).with_name("concoord")
+BRIEF = "--rounds 1 --seconds 0.3"
+JOBS = "--rounds 1 --jobs 10 --concurrency 4"
+
+LOADS = {
+    "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
+    "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
+    "etcd": (BRIEF, "All clients use gRPC"),
+    "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
+    "export": ("--accounts 10 20", "| 20 |"),
+    "gateway": ("--rounds 1 --seconds 1", "| read | 64 |"),
+    "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
+    "jobs": (f"{JOBS} --patience 1", "| DBOS | not within 1 s"),
+    "locks": ("--seconds 0.5", "ZooKeeper"),
+    "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
+    "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
+    "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),
+    "state": ("1k --runs 1", "| call, cached object, ms |"),
+    "transfers": ("--accounts 100 --rounds 1 --seconds 2", "All totals are right."),
+    "upgrades": ("--sizes '1 KB'", "| 1 KB |"),
+}
+"""The options of each load, and a text of its report."""
+
+
+def bench(*words, folder=None) -> str:
+    return subprocess.check_output([ROOT / "benches/run", *words], text=True, cwd=folder)
+
+
+def test_all_loads_are_tested():
+    assert [line.split()[0] for line in bench("--list").splitlines()] == list(LOADS)
+
+
+@pytest.mark.parametrize("name", LOADS)
+def test_load_reports_its_figures(name, tmp_path):
+    require("root", "ip", "java", "openssl", "redis-server")
+    options, expected = LOADS[name]
+    print(report := bench(name, *shlex.split(options), "--program", PROGRAM, folder=tmp_path))
+    assert expected in report
