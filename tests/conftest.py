@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,10 @@ from support import needs
 from support.cluster import Cluster
 from support.frames import WorkerProcess
 from support.ledger_site import Site
+
+import concoord
+import concoord.proxy
+from concoord._concoord import BUILTIN_CLASSES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -77,6 +82,25 @@ def cluster() -> Iterator[Cluster]:
     """Start replicas as processes, and kill them after the test."""
     with Cluster() as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster_of_file() -> Iterator[Cluster]:
+    with Cluster() as cluster:
+        cluster.start("concoord.object.counter.Counter", 3)
+        yield cluster
+
+
+@pytest.fixture
+def shared(cluster_of_file: Cluster) -> Iterator[Cluster]:
+    """Three replicas for all tests of a file that kill nothing. Each test finds no objects."""
+    yield cluster_of_file
+    assert all(replica.poll() is None for replica in cluster_of_file.replicas)
+    with contextlib.closing(concoord.Session(cluster_of_file.bootstrap)) as session:
+        for dotted in BUILTIN_CLASSES:
+            cls = getattr(concoord.proxy, dotted.rpartition(".")[2])
+            for name in session.objects(cls):
+                concoord.remove(cls(session=session, name=name))
 
 
 @pytest.fixture

@@ -21,14 +21,6 @@ if TYPE_CHECKING:
 
     from support.cluster import Cluster
 
-COUNTER = "concoord.object.counter.Counter"
-
-
-@pytest.fixture
-def replica(cluster: Cluster) -> Cluster:
-    cluster.start(COUNTER)
-    return cluster
-
 
 class Relay:
     """Forwards a connection to a replica, and counts the segments that the client sends."""
@@ -66,8 +58,8 @@ class Relay:
 
 
 @pytest.fixture
-def relay(replica: Cluster) -> Iterator[Relay]:
-    relay = Relay(replica.addresses[0])
+def relay(shared: Cluster) -> Iterator[Relay]:
+    relay = Relay(shared.addresses[0])
     yield relay
     relay.close()
 
@@ -85,9 +77,9 @@ def test_calls_of_one_turn_of_the_event_loop_are_sent_together(relay: Relay) -> 
     asyncio.run(work())
 
 
-def test_argument_that_cannot_be_encoded_fails_only_its_call(replica: Cluster) -> None:
+def test_argument_that_cannot_be_encoded_fails_only_its_call(shared: Cluster) -> None:
     async def work() -> None:
-        async with aio.Map(replica.bootstrap, name="m") as items:
+        async with aio.Map(shared.bootstrap, name="m") as items:
             done = await asyncio.gather(
                 items.put("a", 1),
                 items.put("b", object()),
@@ -101,9 +93,9 @@ def test_argument_that_cannot_be_encoded_fails_only_its_call(replica: Cluster) -
     asyncio.run(work())
 
 
-def test_calls_of_a_task_take_effect_in_order(replica: Cluster) -> None:
+def test_calls_of_a_task_take_effect_in_order(shared: Cluster) -> None:
     async def work() -> None:
-        async with aio.Log(replica.bootstrap, name="l") as log:
+        async with aio.Log(shared.bootstrap, name="l") as log:
             calls = [asyncio.ensure_future(log.append(number)) for number in range(300)]
             await asyncio.gather(*calls)
             assert await log.read() == list(range(300))
@@ -111,9 +103,9 @@ def test_calls_of_a_task_take_effect_in_order(replica: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_call_cancelled_before_it_is_sent_does_not_acquire(replica: Cluster) -> None:
+def test_call_cancelled_before_it_is_sent_does_not_acquire(shared: Cluster) -> None:
     async def work() -> None:
-        lock = aio.Lock(replica.bootstrap, name="k")
+        lock = aio.Lock(shared.bootstrap, name="k")
         assert await lock.acquire()
         waiting = asyncio.create_task(lock.acquire())
         await asyncio.sleep(0)
@@ -121,7 +113,7 @@ def test_call_cancelled_before_it_is_sent_does_not_acquire(replica: Cluster) -> 
         with pytest.raises(asyncio.CancelledError):
             await waiting
         await lock.release()
-        async with aio.Lock(replica.bootstrap, name="k") as token:
+        async with aio.Lock(shared.bootstrap, name="k") as token:
             assert token
         await lock.close()
         with pytest.raises(ClosedError):
@@ -131,13 +123,13 @@ def test_call_cancelled_before_it_is_sent_does_not_acquire(replica: Cluster) -> 
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])
-def test_copy_read_after_watch_plus_changes_is_complete(replica: Cluster, is_awaited: bool) -> None:
+def test_copy_read_after_watch_plus_changes_is_complete(shared: Cluster, is_awaited: bool) -> None:
     async def write(items: aio.Map, number: int) -> None:
         for key in range(30):
             await items.put(key, number)
 
     async def work() -> None:
-        bootstrap = replica.bootstrap
+        bootstrap = shared.bootstrap
         async with aio.Map(bootstrap, name="w") as items, aio.Map(bootstrap, name="w") as others:
             for number in range(20):
                 writing = asyncio.create_task(write(others, number))
@@ -157,8 +149,8 @@ def test_copy_read_after_watch_plus_changes_is_complete(replica: Cluster, is_awa
     asyncio.run(work())
 
 
-def test_watch_closed_before_its_first_change_ends(replica: Cluster) -> None:
-    with Counter(replica.bootstrap) as counter:
+def test_watch_closed_before_its_first_change_ends(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
 
         def watchers() -> int:
             described: dict[str, int] = counter._client.call(DESCRIBE)
@@ -170,7 +162,7 @@ def test_watch_closed_before_its_first_change_ends(replica: Cluster) -> None:
         assert watchers() == 0
 
         async def watch() -> None:
-            async with aio.Counter(replica.bootstrap) as awaited:
+            async with aio.Counter(shared.bootstrap) as awaited:
                 changes = await awaited.watch()
                 assert watchers() == 1
                 await changes.aclose()
@@ -179,11 +171,11 @@ def test_watch_closed_before_its_first_change_ends(replica: Cluster) -> None:
         asyncio.run(watch())
 
 
-def test_asyncio_proxy_is_true_and_has_a_repr(replica: Cluster) -> None:
+def test_asyncio_proxy_is_true_and_has_a_repr(shared: Cluster) -> None:
     async def work() -> None:
-        async with aio.Map(replica.bootstrap, name="m") as items:
+        async with aio.Map(shared.bootstrap, name="m") as items:
             assert items, "a proxy is true even if the map is empty"
-            assert str(items) == repr(items) == f"<Map 'm' at {replica.bootstrap}>"
+            assert str(items) == repr(items) == f"<Map 'm' at {shared.bootstrap}>"
             assert await items.text() == "{}"
             with pytest.raises(TypeError):
                 "a" in items  # noqa: B015 - it raises
@@ -214,9 +206,9 @@ def interrupt() -> None:
     raise KeyboardInterrupt
 
 
-def test_ctrl_c_during_delivery_of_a_reply_ends_the_event_loop(replica: Cluster) -> None:
+def test_ctrl_c_during_delivery_of_a_reply_ends_the_event_loop(shared: Cluster) -> None:
     loop = InterruptedLoop()
-    counter = aio.Counter(replica.bootstrap, name="interrupted")
+    counter = aio.Counter(shared.bootstrap, name="interrupted")
 
     async def work() -> None:
         await counter.increment()
@@ -230,9 +222,9 @@ def test_ctrl_c_during_delivery_of_a_reply_ends_the_event_loop(replica: Cluster)
     loop.close()
 
 
-def test_calls_work_after_ctrl_c_replaced_a_callback(replica: Cluster) -> None:
+def test_calls_work_after_ctrl_c_replaced_a_callback(shared: Cluster) -> None:
     loop = InterruptedLoop()
-    counter = aio.Counter(replica.bootstrap, name="interrupted before")
+    counter = aio.Counter(shared.bootstrap, name="interrupted before")
 
     async def work() -> None:
         loop.moment = "in a task"

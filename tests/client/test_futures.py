@@ -32,14 +32,8 @@ if TYPE_CHECKING:
 COUNTER = "concoord.object.counter.Counter"
 
 
-@pytest.fixture
-def counters(cluster: Cluster) -> Cluster:
-    cluster.start(COUNTER, 3)
-    return cluster
-
-
-def test_batch_takes_effect_and_returns_results_in_order(counters: Cluster) -> None:
-    with Counter(counters.bootstrap) as counter:
+def test_batch_takes_effect_and_returns_results_in_order(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         with counter.batch() as batch:
             for _ in range(300):
                 assert counter.increment() is None
@@ -64,8 +58,8 @@ def test_future_completes_if_its_result_arrives_at_once() -> None:
     assert not futures[0].cancel()
 
 
-def test_exception_in_a_batch_does_not_stop_its_other_calls(counters: Cluster) -> None:
-    with Counter(counters.bootstrap) as counter:
+def test_exception_in_a_batch_does_not_stop_its_other_calls(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         batch = counter.batch()
         with pytest.raises(TypeError), batch:  # noqa: PT012 - the end of the block raises
             counter.increment()
@@ -79,8 +73,8 @@ def test_exception_in_a_batch_does_not_stop_its_other_calls(counters: Cluster) -
         assert counter.getvalue() == 2
 
 
-def test_batch_contains_only_calls_of_its_thread(counters: Cluster) -> None:
-    with Counter(counters.bootstrap) as counter:
+def test_batch_contains_only_calls_of_its_thread(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         with counter.batch():
             counter.increment()
             seen: list[int] = []
@@ -91,8 +85,8 @@ def test_batch_contains_only_calls_of_its_thread(counters: Cluster) -> None:
         assert counter.getvalue() == 1
 
 
-def test_batches_can_be_nested(counters: Cluster) -> None:
-    with Counter(counters.bootstrap) as counter:
+def test_batches_can_be_nested(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         with counter.batch() as outer:
             counter.increment()
             with counter.batch() as inner:
@@ -129,18 +123,18 @@ def test_each_generated_proxy_type_works(cluster: Cluster, folder: Path, kind: i
 
 
 @pytest.mark.parametrize("base", [AsyncProxy, BatchProxy])
-def test_end_of_with_block_waits_for_all_calls(counters: Cluster, base: type[Proxy]) -> None:
+def test_end_of_with_block_waits_for_all_calls(shared: Cluster, base: type[Proxy]) -> None:
     made = class_from(interface_by_name("Counter"), base, __name__)
-    with made(counters.bootstrap) as counter:
+    with made(shared.bootstrap) as counter:
         for _ in range(1500):
             counter.increment()
-    with Counter(counters.bootstrap) as plain:
+    with Counter(shared.bootstrap) as plain:
         assert plain.getvalue() == 1500
 
 
-def test_asyncio_awaits_calls(counters: Cluster) -> None:
+def test_asyncio_awaits_calls(shared: Cluster) -> None:
     async def work() -> None:
-        async with aio.Counter(counters.bootstrap) as counter:
+        async with aio.Counter(shared.bootstrap) as counter:
             await asyncio.gather(*(counter.increment() for _ in range(500)))
             assert await counter.getvalue() == 500
             with pytest.raises(TypeError):
@@ -149,9 +143,9 @@ def test_asyncio_awaits_calls(counters: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_tasks_exclude_each_other_with_a_lock(counters: Cluster) -> None:
+def test_tasks_exclude_each_other_with_a_lock(shared: Cluster) -> None:
     async def work() -> None:
-        lock = aio.Lock(counters.bootstrap, name="a")
+        lock = aio.Lock(shared.bootstrap, name="a")
         order: list[int] = []
 
         async def hold(number: int) -> None:
@@ -170,12 +164,12 @@ def test_tasks_exclude_each_other_with_a_lock(counters: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_cancelled_task_never_acquires_the_lock(counters: Cluster) -> None:
+def test_cancelled_task_never_acquires_the_lock(shared: Cluster) -> None:
     async def work() -> None:
-        lock = aio.Lock(counters.bootstrap, name="b")
+        lock = aio.Lock(shared.bootstrap, name="b")
         await lock.acquire()
         waiting = asyncio.create_task(lock.acquire())
-        other = aio.Lock(counters.bootstrap, name="b")
+        other = aio.Lock(shared.bootstrap, name="b")
         behind = asyncio.create_task(other.acquire())
         done, _ = await asyncio.wait([waiting, behind], timeout=0.3)
         assert not done
@@ -190,9 +184,9 @@ def test_cancelled_task_never_acquires_the_lock(counters: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_watch_of_a_task_returns_every_change(counters: Cluster) -> None:
+def test_watch_of_a_task_returns_every_change(shared: Cluster) -> None:
     async def work() -> None:
-        counter = aio.Counter(counters.bootstrap, name="watched")
+        counter = aio.Counter(shared.bootstrap, name="watched")
         seen: list[int] = []
 
         async def watch() -> None:
@@ -215,9 +209,9 @@ def test_watch_of_a_task_returns_every_change(counters: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_task_can_wait_for_a_predicate(counters: Cluster) -> None:
+def test_task_can_wait_for_a_predicate(shared: Cluster) -> None:
     async def work() -> None:
-        ready = aio.Condition(counters.bootstrap, name="ready")
+        ready = aio.Condition(shared.bootstrap, name="ready")
         found: list[int] = []
 
         async def put() -> None:
@@ -235,10 +229,10 @@ def test_task_can_wait_for_a_predicate(counters: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_task_cancelled_while_it_acquires_releases_the_lock(counters: Cluster) -> None:
+def test_task_cancelled_while_it_acquires_releases_the_lock(shared: Cluster) -> None:
     async def work() -> None:
-        lock = aio.Lock(counters.bootstrap, name="late")
-        other = aio.Lock(counters.bootstrap, name="late")
+        lock = aio.Lock(shared.bootstrap, name="late")
+        other = aio.Lock(shared.bootstrap, name="late")
         await lock.acquire()
         await lock.release()
         # Cancel before the reply is read, after it was read, and after the task has received it.
@@ -266,11 +260,11 @@ def test_task_cancelled_while_it_acquires_releases_the_lock(counters: Cluster) -
     asyncio.run(work())
 
 
-def test_ten_thousand_tasks_can_wait_for_a_lock(counters: Cluster) -> None:
+def test_ten_thousand_tasks_can_wait_for_a_lock(shared: Cluster) -> None:
     many = 10_000
 
     async def work() -> int:
-        lock = aio.Lock(counters.bootstrap, name="c", timeout=300)
+        lock = aio.Lock(shared.bootstrap, name="c", timeout=300)
         await lock.acquire()
         got = 0
 
@@ -295,11 +289,13 @@ def test_ten_thousand_tasks_can_wait_for_a_lock(counters: Cluster) -> None:
     assert asyncio.run(work()) == many
 
 
-def test_asyncio_call_without_reply_times_out(counters: Cluster) -> None:
+def test_asyncio_call_without_reply_times_out(cluster: Cluster) -> None:
+    cluster.start(COUNTER, 3)
+
     async def work() -> None:
-        counter = aio.Counter(counters.bootstrap, timeout=0.5)
+        counter = aio.Counter(cluster.bootstrap, timeout=0.5)
         await counter.increment()
-        for replica in counters.replicas:
+        for replica in cluster.replicas:
             replica.kill()
         with pytest.raises((CallTimeoutError, UnreachableError)):
             await counter.increment()

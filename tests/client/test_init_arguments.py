@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 import tencounter
+from support.cluster import Cluster as Replicas
 
 import concoord
 from concoord import aio
@@ -22,13 +23,14 @@ from concoord.proxy.semaphore import Semaphore
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
-    from support.cluster import Cluster as Replicas
+    from collections.abc import Iterator
 
 
-@pytest.fixture
-def replica(cluster: Replicas) -> Replicas:
-    cluster.start("tencounter.TenCounter")
-    return cluster
+@pytest.fixture(scope="module")
+def replica() -> Iterator[Replicas]:
+    with Replicas() as cluster:
+        cluster.start("tencounter.TenCounter")
+        yield cluster
 
 
 def test_semaphore_is_created_with_its_limit_once(replica: Replicas) -> None:

@@ -113,9 +113,8 @@ def end(process: subprocess.Popen[str]) -> None:
     process.stdout.close()
 
 
-def test_objects_with_different_names_share_a_session(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    with Counter(cluster.bootstrap) as counter:
+def test_objects_with_different_names_share_a_session(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         counter.increment()
         named = Counter(session=counter.session, name="other")
         assert (counter.getvalue(), named.getvalue()) == (1, 0)
@@ -124,15 +123,14 @@ def test_objects_with_different_names_share_a_session(cluster: Cluster) -> None:
         assert named.session.number == counter.session.number
         assert named.session.state == "connected"
     assert named.session.state == "closed"
-    session = Session(cluster.bootstrap)
+    session = Session(shared.bootstrap)
     assert Counter(session=session, name="other").getvalue() == 5
     session.close()
 
 
-def test_two_clients_contend_for_a_lock(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    first = Lock(cluster.bootstrap, name="deploy")
-    second = Lock(cluster.bootstrap, name="deploy")
+def test_two_clients_contend_for_a_lock(shared: Cluster) -> None:
+    first = Lock(shared.bootstrap, name="deploy")
+    second = Lock(shared.bootstrap, name="deploy")
     assert first.acquire()
     token = first.token
     assert not second.acquire(blocking=False)
@@ -162,14 +160,13 @@ def test_semaphore_behaves_as_in_the_tutorial_of_2012(cluster: Cluster) -> None:
     assert semaphore.text() == "<DSemaphore count=0>"
 
 
-def test_multiprocessing_child_releases_its_locks_at_exit(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    lock = Lock(cluster.bootstrap, name="child")
+def test_multiprocessing_child_releases_its_locks_at_exit(shared: Cluster) -> None:
+    lock = Lock(shared.bootstrap, name="child")
     kept: list[Lock] = []
 
     def child() -> None:
         # Keep a reference to the proxy until the process has ended.
-        kept.append(Lock(cluster.bootstrap, name="child"))
+        kept.append(Lock(shared.bootstrap, name="child"))
         kept[0].acquire()
 
     process = multiprocessing.get_context("fork").Process(target=child)
@@ -179,9 +176,8 @@ def test_multiprocessing_child_releases_its_locks_at_exit(cluster: Cluster) -> N
     lock.close()
 
 
-def test_calls_cannot_be_guarded_by_a_lost_lock(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    lock, counter = Lock(cluster.bootstrap, name="lost"), Counter(cluster.bootstrap)
+def test_calls_cannot_be_guarded_by_a_lost_lock(shared: Cluster) -> None:
+    lock, counter = Lock(shared.bootstrap, name="lost"), Counter(shared.bootstrap)
     lock.acquire()
     lock.close()
     for _ in range(2):
@@ -190,9 +186,8 @@ def test_calls_cannot_be_guarded_by_a_lost_lock(cluster: Cluster) -> None:
     counter.close()
 
 
-def test_guarded_calls_are_refused_once_the_lock_is_released(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    with Counter(cluster.bootstrap) as counter:
+def test_guarded_calls_are_refused_once_the_lock_is_released(shared: Cluster) -> None:
+    with Counter(shared.bootstrap) as counter:
         lock = Lock(session=counter.session, name="deploy")
         with lock:
             guarded = counter.guarded_by(lock)
@@ -269,10 +264,9 @@ def test_former_holder_never_releases_the_lock_of_the_current_one(
         third.close()
 
 
-def test_condition_wait_returns_with_a_new_token(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    ready = Condition(cluster.bootstrap, name="ready")
-    other = Condition(cluster.bootstrap, name="ready")
+def test_condition_wait_returns_with_a_new_token(shared: Cluster) -> None:
+    ready = Condition(shared.bootstrap, name="ready")
+    other = Condition(shared.bootstrap, name="ready")
     hits = Counter(session=ready.session, name="hits")
 
     def notify() -> None:
@@ -295,9 +289,8 @@ def test_condition_wait_returns_with_a_new_token(cluster: Cluster) -> None:
     other.close()
 
 
-def test_interrupted_condition_wait_does_not_keep_the_lock(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    ready = Condition(cluster.bootstrap, name="ready")
+def test_interrupted_condition_wait_does_not_keep_the_lock(shared: Cluster) -> None:
+    ready = Condition(shared.bootstrap, name="ready")
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     timer = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT))
     timer.start()
@@ -305,18 +298,17 @@ def test_interrupted_condition_wait_does_not_keep_the_lock(cluster: Cluster) -> 
         ready.wait()
     timer.join()
     signal.signal(signal.SIGINT, before)
-    other = Condition(cluster.bootstrap, name="ready")
+    other = Condition(shared.bootstrap, name="ready")
     assert other.acquire(timeout=20)
     other.release()
     ready.close()
     other.close()
 
 
-def test_condition_wait_of_a_task_returns_with_a_new_token(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
+def test_condition_wait_of_a_task_returns_with_a_new_token(shared: Cluster) -> None:
 
     async def work() -> None:
-        ready = aio.Condition(cluster.bootstrap, name="ready")
+        ready = aio.Condition(shared.bootstrap, name="ready")
         waiting = asyncio.Event()
 
         async def wait() -> bool:
@@ -400,10 +392,9 @@ def test_on_lost_is_called_when_the_session_is_lost(cluster: Cluster) -> None:
     lock.close()
 
 
-def test_ctrl_c_removes_the_call_from_the_wait_queue(cluster: Cluster) -> None:
-    cluster.start(COUNTER)
-    first = Lock(cluster.bootstrap, name="deploy")
-    second = Lock(cluster.bootstrap, name="deploy")
+def test_ctrl_c_removes_the_call_from_the_wait_queue(shared: Cluster) -> None:
+    first = Lock(shared.bootstrap, name="deploy")
+    second = Lock(shared.bootstrap, name="deploy")
     first.acquire()
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     timer = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT))
