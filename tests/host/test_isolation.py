@@ -10,9 +10,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.frames import ADDR_NO_RANDOMIZE
 from support.needs import require
 
 import concoord
+from concoord._concoord import IS_PORTABLE
 from concoord.testing import Cluster
 
 pytestmark = pytest.mark.default_ports
@@ -120,3 +122,11 @@ def test_worker_inherits_no_open_files(folder: Path) -> None:
     secret = folder / "secret"
     with secret.open("w") as file, worker_process(pass_fds=[file.fileno()]) as process:
         assert secret not in [link.readlink() for link in (process / "fd").iterdir()]
+
+
+def test_worker_of_a_replica_is_deterministic_without_a_restart() -> None:
+    with worker_process() as worker:
+        assert b"CONCOORD_WORKER" not in (worker / "environ").read_bytes()
+        replica = Path("/proc", (worker / "stat").read_text().rpartition(")")[2].split()[1])
+        flags = [int((it / "personality").read_text(), 16) for it in (worker, replica)]
+        assert flags == [0 if IS_PORTABLE else ADDR_NO_RANDOMIZE, 0]

@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import signal
 import struct
+import subprocess
 import sys
 
 import pytest
@@ -262,7 +263,7 @@ def test_worker_starts_with_a_deterministic_environment(tmp_path) -> None:
         "        return [hash('a'), os.environ['TZ'], open('/proc/self/personality').read(),\n"
         "                'CONCOORD_WORKER' in os.environ, sys.stdin.read()]\n"
     )
-    with WorkerProcess("looks.Looks", folder=tmp_path) as worker:
+    with WorkerProcess("looks.Looks", folder=tmp_path, start=subprocess.Popen) as worker:
         hashed, zone, personality, marked, typed = worker.call("at")
         assert zone == "UTC"
         assert bool(int(personality, 16) & 0x0040000) != IS_PORTABLE, "no address randomization"

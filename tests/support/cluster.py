@@ -11,11 +11,10 @@ import re
 import select
 import signal
 import subprocess
-import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from support.paths import CLASSES
+from support.paths import CLASSES, CONCOORD
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 
     Process = subprocess.Popen[str]
 
-THIS_BUILD = (sys.executable, "-m", "concoord")
+THIS_BUILD = tuple(CONCOORD)
 
 DURABLE = "--data-dir={n}"
 NEVER_ALONE = "--peer-death=none"

@@ -9,16 +9,15 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from typing import TYPE_CHECKING, Any
 
+from support.paths import CONCOORD
 from support.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-CONCOORD = [sys.executable, "-m", "concoord"]
 ANY_PORTS = ("--port=0", "--replica-port=0")
 
 

@@ -8,6 +8,7 @@ the worker detect changes of the format.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import socket
 import struct
@@ -21,9 +22,11 @@ from concoord._concoord import decode, encode
 from support.paths import CLASSES
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 VERSION = 3
+ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 """The cluster version, unless a test names another one."""
 
 
@@ -430,6 +433,17 @@ class Store:
         return varint(len(parts)) + b"".join(parts)
 
 
+def start_as_a_replica_does(command: list[str], env: dict[str, str], **options) -> subprocess.Popen:
+    """Start a worker with fixed hashes and addresses, which saves its restart."""
+    fixed = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
+    personality = ctypes.CDLL(None).personality
+    before = personality(ADDR_NO_RANDOMIZE)
+    try:
+        return subprocess.Popen(command, env=env | fixed, **options)
+    finally:
+        personality(before)
+
+
 class WorkerProcess:
     """A worker, with the test in the role of its replica."""
 
@@ -440,12 +454,13 @@ class WorkerProcess:
         folder: Path = CLASSES,
         version: int = VERSION,
         cached_objects: int = 1000,
+        start: Callable[..., subprocess.Popen] = start_as_a_replica_does,
     ) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(30)
         environment = {**os.environ, "PYTHONPATH": str(folder)}
         with theirs:
-            self.process = subprocess.Popen(
+            self.process = start(
                 [sys.executable, "-m", "concoord._host.worker"],
                 stdin=theirs,
                 stdout=subprocess.DEVNULL,

@@ -6,13 +6,13 @@ import contextlib
 import itertools
 import json
 import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import concoord
 from support.cluster import Cluster
+from support.paths import CONCOORD
 from support.waiting import until
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class Site:
     def command(self, where: object, *words: str, stderr=subprocess.PIPE):
         folder = self.folder / str(where)
         folder.mkdir(exist_ok=True)
-        command = [sys.executable, "-m", "concoord", *words]
+        command = [*CONCOORD, *words]
         return subprocess.Popen(
             command, cwd=folder, stdout=subprocess.PIPE, stderr=stderr, text=True
         )

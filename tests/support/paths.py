@@ -1,5 +1,7 @@
 """Folders and files of the repository."""
 
+import importlib.util
+import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -9,3 +11,7 @@ CLASSES = TESTS / "classes"
 
 CART = ROOT / "target/debug/cart"
 """The program of `examples/cart`, which embeds a replica."""
+
+_PACKAGE = importlib.util.find_spec("concoord")
+CONCOORD = [sys.executable, str(Path(_PACKAGE.origin).with_name("__main__.py"))] if _PACKAGE else []
+"""The command of the installed package, if any. It starts sooner than `python -m concoord`."""

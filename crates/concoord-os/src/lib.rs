@@ -21,7 +21,7 @@
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`set_thread_priority`] | `setpriority` | does nothing |
 //! | [`kill_first_without_memory`] | `oom_score_adj` | does nothing |
-//! | [`disable_address_randomization`] | `personality` | does nothing |
+//! | [`disable_address_randomization`], [`without_address_randomization`] | `personality` | does nothing |
 //!
 //! [`Destination`] tells regular files from links, pipes and devices, on all systems. [`decode_text`],
 //! [`variable`] and [`parse_duration`] read files, variables and durations as people write them.
@@ -52,7 +52,7 @@ pub use self::system::{
     disable_address_randomization, is_from_terminal, kill_first_without_memory, listen_locally,
     memory_limit, open_direct, own_identity, preallocate, resident_bytes, set_pipe_size,
     set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
-    watch_exit,
+    watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

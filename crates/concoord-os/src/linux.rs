@@ -264,12 +264,22 @@ pub fn set_thread_priority(nice: i32) -> io::Result<()> {
     Ok(setpriority_process(None, nice)?)
 }
 
-/// Gives the programs that this process executes the same memory addresses in each run.
+/// Gives the programs that this process executes the same memory addresses in each run. Returns
+/// whether that is a change.
 ///
 /// # Errors
 /// If a sandbox forbids this.
-pub fn disable_address_randomization() -> io::Result<()> {
-    Ok(personality::set(Persona::ADDR_NO_RANDOMIZE).map(drop)?)
+pub fn disable_address_randomization() -> io::Result<bool> {
+    Ok(personality::set(Persona::ADDR_NO_RANDOMIZE)? != Persona::ADDR_NO_RANDOMIZE)
+}
+
+/// Does the same only for the programs that `spawn` starts, unless a sandbox forbids it.
+pub fn without_address_randomization<T>(spawn: impl FnOnce() -> T) -> T {
+    // The setting belongs to this thread, and its children inherit it.
+    let before = personality::set(Persona::ADDR_NO_RANDOMIZE);
+    let spawned = spawn();
+    before.and_then(personality::set).ok();
+    spawned
 }
 
 /// Makes the kernel prefer a child to this process, if it must kill one for lack of memory.

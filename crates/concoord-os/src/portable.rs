@@ -135,6 +135,11 @@ pub const fn kill_first_without_memory(_child: u32) -> io::Result<()> {
 }
 
 /// Does nothing. Memory addresses differ between runs.
-pub const fn disable_address_randomization() -> io::Result<()> {
-    Ok(())
+pub const fn disable_address_randomization() -> io::Result<bool> {
+    Ok(false)
+}
+
+/// Only calls `spawn`.
+pub fn without_address_randomization<T>(spawn: impl FnOnce() -> T) -> T {
+    spawn()
 }

@@ -89,7 +89,7 @@ impl Worker {
 
     /// Gives the programs that this process executes the same addresses in each run, if possible.
     #[staticmethod]
-    fn disable_address_randomization() -> PyResult<()> {
+    fn disable_address_randomization() -> PyResult<bool> {
         Ok(concoord_os::disable_address_randomization()?)
     }
 

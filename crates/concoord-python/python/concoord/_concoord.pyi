@@ -293,7 +293,7 @@ class Worker:
     def __new__(cls) -> Worker:
         """Take over the socket that is standard input. The process now dies with the replica."""
     @staticmethod
-    def disable_address_randomization() -> None:
+    def disable_address_randomization() -> bool:
         """Give the programs that this process executes the same addresses, if possible."""
     @staticmethod
     def guard_clients(check: Callable[[], None], /) -> None:

@@ -27,28 +27,37 @@ RANDOM_ADDRESSES = (
 
 
 def _restart_deterministic() -> None:
-    """Restart this process once, so that hashes, addresses and the locale match all replicas."""
-    wanted = {**ENVIRONMENT, STARTED: "1"}
+    """Restart this process once, unless its hashes, addresses and locale match all replicas.
+
+    A replica starts it that way, but `--python` may name a script that changes them. The restart
+    also closes the files that the replica has inherited itself. They may contain credentials.
+    """
     if STARTED in os.environ:
         del os.environ[STARTED]
         return
+    gets_fixed_addresses = False
     try:
-        Worker.disable_address_randomization()
+        gets_fixed_addresses = Worker.disable_address_randomization()
     except OSError as error:
         # From 3.12 on, only classes that print or sort addresses are affected.
         if sys.version_info < (3, 12):
             sys.stderr.write(RANDOM_ADDRESSES.format(error))
-    _close_files_on_exec()
-    os.execve(sys.executable, sys.orig_argv, {**os.environ, **wanted})  # noqa: S606 - this program
+    files = _inherited_files()
+    if gets_fixed_addresses or files or ENVIRONMENT.items() - os.environ.items():
+        for file in files:
+            os.set_inheritable(file, False)
+        environment = {**os.environ, **ENVIRONMENT, STARTED: "1"}
+        os.execve(sys.executable, sys.orig_argv, environment)  # noqa: S606 - this program
 
 
-def _close_files_on_exec() -> None:
-    """Give up the files that the replica has inherited itself. They may contain credentials."""
-    for path in Path(OPEN_FILES_FOLDER).glob("*"):
-        if int(path.name) > sys.stderr.fileno():
-            # The descriptor that listed the folder is closed already.
-            with contextlib.suppress(OSError):
-                os.set_inheritable(int(path.name), False)
+def _inherited_files() -> list[int]:
+    files = []
+    for file in (int(path.name) for path in Path(OPEN_FILES_FOLDER).glob("*")):
+        # The descriptor that listed the folder is closed already.
+        with contextlib.suppress(OSError):
+            if file > sys.stderr.fileno() and os.get_inheritable(file):
+                files.append(file)
+    return files
 
 
 def main() -> None:

@@ -334,7 +334,8 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
     ours.set_nonblocking(true)?;
     let (reader, writer) = UnixStream::from_std(ours)?.into_split();
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut child = Command::from(python_process::command(program))
+    let mut command = Command::from(python_process::command(program));
+    command
         .args(arguments)
         // All replicas must compute the same results, so hashes, texts and times must not depend on
         // the host.
@@ -349,8 +350,9 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         // With a process group of its own, the worker does not receive Ctrl-C. The replica needs it
         // until it has left the view.
         .process_group(0)
-        .kill_on_drop(true)
-        .spawn()?;
+        .kill_on_drop(true);
+    // Otherwise the worker would restart itself for this.
+    let mut child = concoord_os::without_address_randomization(|| command.spawn())?;
     if let Some(Err(error)) = child.id().map(concoord_os::kill_first_without_memory) {
         tracing::debug!("the kernel may kill the replica instead of its worker: {error}");
     }
