@@ -1,12 +1,16 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
 .PHONY: help demo check test test-long test-released sim torture soak bench site advisories clean
 
+# Only the command line sets these, not the environment.
+NAME =
+ONLY =
+
 help:
 	@echo 'make demo           start three replicas, kill one, show that the counter continues'
 	@echo 'make check          format, lints, types and the quickest tests'
 	@echo 'make test           the checks and tests of each change; as root on Debian it installs their programs'
 	@echo 'make test-long      all other tests, for hours; ONLY=etcd selects steps of scripts/test'
-	@echo 'make test-released  a part of these: programs and a cluster of earlier releases, with this build'
+	@echo 'make test-released  part of test-long: programs and a cluster of earlier releases, with this build'
 	@echo 'make soak           an hour of mixed load with a kill each minute: nothing is lost, nothing grows'
 	@echo 'make bench          speed of three replicas; NAME=jobs runs another benchmark, NAME=--list shows all'
 	@echo 'make site           test the examples of the pages, and build the site into target/site'
@@ -37,7 +41,8 @@ bench:
 site:
 	@scripts/setup test long
 	@scripts/test build
-	@.venv/bin/pytest -m pages tests examples tests/long/test_recipes.py
+	@.venv/bin/pytest -m pages
+	@.venv/bin/pytest -m pages tests/long/test_recipes.py
 	@scripts/site
 
 advisories:

@@ -29,6 +29,7 @@ jobs:
         command:
           - scripts/test format spelling unused-dependencies licenses ruff mypy
           - scripts/test clippy
+          - cargo clippy --workspace --no-default-features -- -D warnings
           # The tests of concoord-python are in Python.
           - cargo test --workspace --exclude concoord-python --lib
     steps:

@@ -89,7 +89,8 @@ pub(crate) fn run(
             None => Ports::usual("--replica-port")?,
         };
         #[cfg(feature = "etcd")]
-        let etcd_ports = options.etcd.map(|it| Ports::starting_at(it, &ports.addresses, "--etcd")).transpose()?;
+        let etcd_ports =
+            options.etcd.map(|it| Ports::starting_at(it, &ports.addresses, "--etcd")).transpose()?;
         #[cfg(not(feature = "etcd"))]
         let etcd_ports: Option<Ports> = None;
         let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;

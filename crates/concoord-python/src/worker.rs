@@ -88,6 +88,7 @@ impl Worker {
     }
 
     /// Gives the programs that this process executes the same addresses in each run, if possible.
+    /// Returns whether that is a change.
     #[staticmethod]
     fn disable_address_randomization() -> PyResult<bool> {
         Ok(concoord_os::disable_address_randomization()?)

@@ -2,6 +2,7 @@
 //!
 //! A replica listens only some time after its port was chosen, and not at all between its death and
 //! its restart. Without a reservation, the kernel could meanwhile assign the port to any socket.
+//! A server that asks for the port by its number still gets it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

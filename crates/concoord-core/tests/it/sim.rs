@@ -16,7 +16,7 @@ pub(crate) const SECOND: Time = 1_000_000;
 /// The default number of runs. `make test-long` has many more.
 const SEEDS: u64 = 25;
 
-/// In so many runs, each expected event happens.
+/// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one

@@ -294,7 +294,7 @@ class Worker:
         """Take over the socket that is standard input. The process now dies with the replica."""
     @staticmethod
     def disable_address_randomization() -> bool:
-        """Give the programs that this process executes the same addresses, if possible."""
+        """Fix the addresses of programs that this process executes. Return whether that is new."""
     @staticmethod
     def guard_clients(check: Callable[[], None], /) -> None:
         """Make all clients of this process call `check` before they connect or send."""

@@ -337,9 +337,10 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
     let mut command = Command::from(python_process::command(program));
     command
         .args(arguments)
+        // That choice belongs to each caller.
+        .env_remove(concoord_os::Compat::VARIABLE)
         // All replicas must compute the same results, so hashes, texts and times must not depend on
         // the host.
-        .env_remove(concoord_os::Compat::VARIABLE)
         .env("PYTHONHASHSEED", "0")
         .env("LC_ALL", "C.UTF-8")
         .env("TZ", "UTC")
