@@ -114,7 +114,7 @@ def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("first", [[], ["bank.Account"]])
+@pytest.mark.parametrize("first", [[], pytest.param(["bank.Account"], marks=pytest.mark.long)])
 def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: list[str]) -> None:
     bank, chat = tmp_path / "bank.py", tmp_path / "chat.py"
     write_class(bank, "Account", 1)

@@ -260,6 +260,7 @@ def test_task_cancelled_while_it_acquires_releases_the_lock(shared: Cluster) -> 
     asyncio.run(work())
 
 
+@pytest.mark.long
 def test_ten_thousand_tasks_can_wait_for_a_lock(shared: Cluster) -> None:
     many = 10_000
 

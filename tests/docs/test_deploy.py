@@ -48,6 +48,7 @@ def start_stateful_set(pods: Pods, *names: str, only_joins: bool = False) -> Non
 
 
 @pytest.mark.timeout(180)
+@pytest.mark.long
 def test_stateful_set_is_restarted_scaled_and_repaired_without_a_failed_call(pods: Pods) -> None:
     a, b, c, d, e = (f"concoord-{n}" for n in range(5))
     start_stateful_set(pods, a, b, c)
