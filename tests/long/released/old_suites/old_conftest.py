@@ -1,0 +1,35 @@
+"""Becomes the `conftest.py` in the root of a release. It reports to `PythonSuite`."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+import concoord
+
+
+def pytest_configure() -> None:
+    assert Path(concoord.__file__).parent == Path(os.environ["OLD_SUITE_PACKAGE"])
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    if session.config.option.collectonly:
+        for item in session.items:
+            _write("listed", item.nodeid)
+
+
+def pytest_collectreport(report: pytest.CollectReport) -> None:
+    if report.skipped:
+        _write("skipped", report.nodeid)
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    if report.when == "call" or not report.passed:
+        _write("passed" if hasattr(report, "wasxfail") else report.outcome, report.nodeid)
+
+
+def _write(word: str, test: str) -> None:
+    # The workers of pytest-xdist send their reports to the main process.
+    if "PYTEST_XDIST_WORKER" not in os.environ:
+        with open(os.environ["OLD_SUITE_REPORT"], "a") as report:
+            print(word, test.partition("[")[0], file=report)

@@ -1,0 +1,62 @@
+"""The Python tests of a release. They also run its examples, and those of its pages."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+from long.released.old_suites.verdict import Outcome
+from support.paths import ROOT
+
+if TYPE_CHECKING:
+    from long.released.old_suites.tree import Tree
+
+PACKAGE = ROOT / "crates/concoord-python/python/concoord"
+
+
+class PythonSuite:
+    """A test is a function, with all its parameters."""
+
+    def __init__(self, tree: Tree, package: Path = PACKAGE) -> None:
+        self._tree = tree
+        self._report = tree.folder / "report"
+        self._variables = {"OLD_SUITE_PACKAGE": package, "OLD_SUITE_REPORT": self._report}
+        if package != PACKAGE:
+            self._variables["PYTHONPATH"] = package.parent
+        shutil.copy(Path(__file__).with_name("old_conftest.py"), tree.folder / "conftest.py")
+
+    def tests(self, *files: str) -> list[str]:
+        """List the tests that `make test` of the release has run, or those of some files."""
+        paths = [f"crates/concoord-python/tests/{each}" for each in files]
+        report, output = self._pytest([], "--collect-only", "--quiet", "--quiet", *paths)
+        assert all(word == "listed" for word, _ in report), f"a file is skipped:\n{output}"
+        return list(dict.fromkeys(test for _, test in report))
+
+    def run(self, tests: list[str], processes: int) -> tuple[dict[str, Outcome], str]:
+        if any("typescript" in each for each in tests):
+            self._fill_cache_of_npm()
+        options = ["--timeout", "180", "--tb", "short"]
+        if processes > 1 and self._tree.isolated:
+            python = shlex.join([*self._tree.isolated, sys.executable])
+            options += ["--dist", "loadfile", "--tx", f"{processes}*popen//python={python}"]
+        report, output = self._pytest(self._tree.isolated, *options, *tests)
+        # The worst outcome of a test comes last, and so counts.
+        return {test: it for it in Outcome for word, test in report if word == it.value}, output
+
+    def _pytest(self, prefix: list[str], *words: str) -> tuple[list[list[str]], str]:
+        self._report.write_text("")
+        command = [*prefix, Path(sys.executable).with_name("pytest"), *words]
+        done = self._tree.run(*command, npm_config_offline="true", **self._variables)
+        assert done.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done.stdout
+        return [line.split(" ", 1) for line in self._report.read_text().splitlines()], done.stdout
+
+    def _fill_cache_of_npm(self) -> None:
+        """Download the packages of the example, since the tests have no network."""
+        if shutil.which("npm", path=self._tree.environment["PATH"]):
+            example = self._tree.folder / "examples/typescript"
+            self._tree.output("npm", "install", "--no-audit", "--no-fund", "--prefix", example)
+            shutil.rmtree(example / "node_modules")
