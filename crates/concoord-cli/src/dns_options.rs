@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::builder::TypedValueParser;
 use concoord_dns::{DnsSockets, DnsSpec, PORT, parse_domain};
-use concoord_server::ReplicaConfig;
 use concoord_server::net::own_address::local_address;
+use concoord_server::node::config::ReplicaConfig;
 
 use super::address_options::host_address;
 use super::cluster_options::{KeyOption, with_key};

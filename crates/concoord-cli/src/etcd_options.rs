@@ -7,7 +7,8 @@ use concoord::Bootstrap;
 use concoord_auth::Right;
 use concoord_etcd::{AccessConfig, EtcdConfig, Grant, ServerTls};
 use concoord_protocol::address::Address;
-use concoord_server::{LocalReplica, ReplicaConfig};
+use concoord_server::LocalReplica;
+use concoord_server::node::config::ReplicaConfig;
 
 use crate::exit::{Exit, Failure};
 use crate::listen_address::host_and_port;

@@ -70,7 +70,7 @@ mod history;
 mod task;
 
 // The hidden items are for the command `concoord` and for tests. They may change in any release,
-// except for `run`, `runtime` and their errors, which programs use with `config`.
+// except for the names of `config`, and `run` and `runtime` with their errors.
 #[doc(hidden)]
 pub mod date;
 #[doc(hidden)]
@@ -104,9 +104,9 @@ pub use node::node_thread::Node;
 pub use observe::logging;
 #[doc(hidden)]
 pub use {
+    config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec},
     history::HISTORY_BYTES_MIN,
     hosting::worker::LoadError,
-    node::config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec},
     node::driver::{run, runtime},
     node::run_error::RunError,
 };

@@ -20,7 +20,8 @@ use bytes::BytesMut;
 use concoord::{Client, Options, Status, status_of};
 use concoord_protocol::message::{CacheLimit, ClientHello, Hello, PREAMBLE, Request, write_frame};
 use concoord_protocol::value::{Arguments, Value};
-use concoord_server::{ObjectSpec, ReplicaConfig, WorkerSpec, run, runtime};
+use concoord_server::node::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
+use concoord_server::{run, runtime};
 use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::message::CacheLimit;
-use concoord_server::{ObjectSpec, WorkerSpec};
+use concoord_server::node::config::{ObjectSpec, WorkerSpec};
 use concoord_test::{SOON, fake_worker, until};
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use concoord::{Value, status_of};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
-use concoord_server::ReplicaConfig;
+use concoord_server::node::config::ReplicaConfig;
 use concoord_test::{SOON, until};
 
 use crate::client::Client;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use concoord_protocol::message::CacheLimit;
-use concoord_server::{ObjectSpec, WorkerSpec};
+use concoord_server::node::config::{ObjectSpec, WorkerSpec};
 use concoord_test::{SOON, fake_worker, until};
 
 use crate::client::Client;

@@ -9,7 +9,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use concoord_core::builtin::counter;
-use concoord_server::{ObjectSpec, ReplicaConfig, RunError, run, runtime};
+use concoord_server::node::config::{ObjectSpec, ReplicaConfig, WorkerSpec};
+use concoord_server::{RunError, run, runtime};
 use concoord_test::SOON;
 use tokio::sync::oneshot;
 
@@ -122,7 +123,7 @@ impl Drop for Running {
 
 pub(crate) fn counter() -> ObjectSpec {
     ObjectSpec::of(&[counter::CLASS.into()], |classes| {
-        concoord_server::WorkerSpec::python(&["python3".into()], classes)
+        WorkerSpec::python(&["python3".into()], classes)
     })
 }
 

@@ -67,7 +67,8 @@ fn configuration_has_valid_defaults_and_is_checked() {
         WorkerSpec::python(&["python3".into()], classes)
     });
     assert_eq!(object.worker.classes, ["shop.Cart"]);
-    let mut config = ReplicaConfig::new(([127, 0, 0, 1], 14000).into(), object);
+    let mut config: ReplicaConfig =
+        concoord_server::ReplicaConfig::new(([127, 0, 0, 1], 14000).into(), object);
     assert_eq!(config.check(), Ok(()));
     config.object.witness = true;
     let error: ConfigError = config.check().unwrap_err();
