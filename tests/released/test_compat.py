@@ -245,20 +245,22 @@ def test_token_expires_at_its_time_of_day(cluster, tmp_path):
     assert datetime.now(timezone.utc) >= end
 
 
-def test_old_token_lasts_until_the_end_of_its_day(is_old, tmp_path):
+def test_time_of_an_expiry_is_never_dropped(is_old, tmp_path):
     done = run("key", "client", "web", "--expires", "2099-06-01T08:00:00", "-o", tmp_path / "t")
-    assert done.stderr.split()[-1] == ("2099-06-01" if is_old else "2099-06-01T08:00:00Z")
+    assert done.stderr.split()[-1] == "2099-06-01T08:00:00Z"
 
 
 def test_mesh_takes_a_command_in_each_position_and_forgets_it():
     mesh = MeshMembership()
     mesh.add_group("db", 1)
     mesh.add_group("web", 1)
-    calls = [SimpleNamespace(client=SimpleNamespace(session=each)) for each in range(3)]
+    calls = [SimpleNamespace(client=SimpleNamespace(session=each)) for each in range(2)]
+    calls += [object(), ("client", 1)]
     for wait in (
         lambda: mesh.wait("web", calls[0]),
         lambda: mesh.wait("web", None, calls[1]),
         lambda: mesh.wait("web", _concoord_command=calls[2]),
+        lambda: mesh.wait("web", calls[3]),
     ):
         with pytest.raises(BlockingReturn):
             wait()

@@ -91,10 +91,9 @@ pub(crate) struct NewToken {
     /// Allow reading and writing them; '' means all keys
     #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     write_keys: Vec<String>,
-    /// How long it is valid, such as 90d; or its last day or its end in UTC, such as 2030-06-01 or
-    /// 2030-06-01T08:00 [default: never]
-    #[arg(long, value_name = "WHEN")]
-    expires: Option<String>,
+    /// A duration (90d), a last day (2030-06-01) or a time (2030-06-01T08:00), in UTC [default: never]
+    #[arg(long, value_name = "WHEN", value_parser = |text: &str| expiry(text, Timestamp::now()))]
+    expires: Option<Expiry>,
     /// Write the token to this file, which only its owner can read; - prints it [default: -]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -162,9 +161,7 @@ fn key_prefix(text: &str) -> Result<String, &'static str> {
 
 fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
     let NewToken { name, read, call, admin, read_keys, write_keys, expires, output, key } = options;
-    let until =
-        expires.as_deref().map(|text| expiry(text, Timestamp::now(), compat)).transpose()?;
-    if matches!(until, Some(Expiry::At(_))) {
+    if matches!(expires, Some(Expiry::At(_))) {
         note("Note: replicas before release 2.2 refuse a token that expires at a time of day.");
     }
     let mut rights = Rights::default();
@@ -185,7 +182,7 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
         note("Without --read, --call or --admin, this token allows only `concoord status`.");
     }
     let issued = Some(timestamp(wall_ms()));
-    let identity = Identity::Client { name: name.clone(), rights, issued, until };
+    let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
     let keys = KeyStore::load(&key.credentials().path())?;
     let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
     let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
@@ -225,23 +222,19 @@ fn unexpected_meaning(pattern: &str) -> Option<String> {
 }
 
 /// Parses the value of `--expires`. Whole days, such as `90d`, last until the end of a day.
-fn expiry(text: &str, now: Timestamp, compat: Compat) -> Result<Expiry, Failure> {
+fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
     let text = unpadded(text);
     let expiry: Result<Expiry, jiff::Error> = match concoord_os::parse_duration(text) {
         Some(valid) if valid.as_nanos() % DAY.as_nanos() > 0 => {
             now.checked_add(valid).map(Expiry::At)
         }
         Some(days) => TimeZone::UTC.to_datetime(now).date().checked_add(days).map(Expiry::EndOf),
-        // Release 2.0 drops a time that follows the date.
-        None if compat == Compat::V2_0 => text.parse().map(Expiry::EndOf).or_else(|_| text.parse()),
         None => text.parse(),
     };
-    expiry.ok().filter(|expiry| !expiry.has_passed(now)).ok_or_else(|| {
-        Failure::usage(format!(
-            "invalid value {text:?} for --expires: write a number of days such as 90d, or a future \
-             date such as 2030-06-01 or 2030-06-01T08:00, in UTC"
-        ))
-    })
+    expiry
+        .ok()
+        .filter(|expiry| !expiry.has_passed(now))
+        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01, in UTC")
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
@@ -375,7 +368,7 @@ mod tests {
 
     #[test]
     fn token_expires_after_whole_days_or_at_a_time() {
-        let parse = |text| expiry(text, "2030-01-01T10:00:00Z".parse().unwrap(), Compat::V2_1);
+        let parse = |text| expiry(text, "2030-01-01T10:00:00Z".parse().unwrap());
         for (text, expected) in [
             ("2099-06-01\r", "2099-06-01"),
             ("0d", "2030-01-01"),
@@ -387,7 +380,7 @@ mod tests {
             assert_eq!(parse(text).unwrap().to_string(), expected);
         }
         for text in ["90", "2001-01-01", "2030-01-01T09:00", "01/06/2099", "9999999d"] {
-            assert!(parse(text).unwrap_err().message.contains("future date"), "{text}");
+            assert!(parse(text).unwrap_err().contains("future date"), "{text}");
         }
     }
 

@@ -8,9 +8,9 @@ use crate::user_text::variable;
 /// all of them must compute the same results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compat {
-    /// That of release 2.0.
+    /// Behave as release 2.0.
     V2_0,
-    /// That of release 2.1 and later ones.
+    /// Behave as release 2.1 and later ones.
     #[default]
     V2_1,
 }

@@ -28,7 +28,7 @@ class Ownership(enum.Enum):
 
     @classmethod
     def of_borrower(cls) -> Ownership:
-        """Return that of a new borrower. In release 2.0, each proxy of a session ends it."""
+        """Return the ownership of a new borrower. In release 2.0, any proxy ends its session."""
         return cls.OWNED if Compat.from_env() is Compat.V2_0 else cls.BORROWED
 
 

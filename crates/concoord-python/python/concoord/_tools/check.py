@@ -4,7 +4,7 @@ The check reads the class and all definitions that it reaches, and applies the r
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 
 A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
-code. With `CONCOORD_COMPAT=2.0`, all that release 2.0 did not find is a note.
+code. With `CONCOORD_COMPAT=2.0`, the findings of rules added since 2.0 are notes.
 """
 
 from __future__ import annotations
