@@ -15,7 +15,7 @@ def pytest_configure() -> None:
 def pytest_collection_finish(session: pytest.Session) -> None:
     if session.config.option.collectonly:
         for item in session.items:
-            _write("listed", item.nodeid)
+            _write("alone" if item.get_closest_marker("alone") else "listed", item.nodeid)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

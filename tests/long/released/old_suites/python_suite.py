@@ -23,6 +23,7 @@ class PythonSuite:
 
     def __init__(self, tree: Tree, package: Path = PACKAGE) -> None:
         self._tree = tree
+        self._alone: set[str] = set()
         self._report = tree.folder / "report"
         self._variables = {"OLD_SUITE_PACKAGE": package, "OLD_SUITE_REPORT": self._report}
         if package != PACKAGE:
@@ -33,12 +34,20 @@ class PythonSuite:
         """List the tests that `make test` of the release has run, or those of some files."""
         paths = [f"crates/concoord-python/tests/{each}" for each in files]
         report, output = self._pytest([], "--collect-only", "--quiet", "--quiet", *paths)
-        assert all(word == "listed" for word, _ in report), f"a file is skipped:\n{output}"
+        assert all(word != "skipped" for word, _ in report), f"a file is skipped:\n{output}"
+        self._alone = {test for word, test in report if word == "alone"}
         return list(dict.fromkeys(test for _, test in report))
 
     def run(self, tests: list[str], processes: int) -> tuple[dict[str, Outcome], str]:
         if any("typescript" in each for each in tests):
             self._fill_cache_of_npm()
+        outcomes, output = self._run([it for it in tests if it not in self._alone], processes)
+        others, more = self._run([it for it in tests if it in self._alone], 1)
+        return outcomes | others, output + more
+
+    def _run(self, tests: list[str], processes: int) -> tuple[dict[str, Outcome], str]:
+        if not tests:
+            return {}, ""
         options = ["--timeout", "180", "--tb", "short"]
         if processes > 1 and self._tree.isolated:
             python = shlex.join([*self._tree.isolated, sys.executable])

@@ -45,8 +45,11 @@ def library_options() -> list[str]:
     # The command of `scripts/test build`, so it compiles nothing.
     built = _cargo("build", "--workspace", "--lib", "--bins", "--tests", "--message-format=json")
     artifacts = [each for each in built if each["reason"] == "compiler-artifact"]
-    # Build scripts have copies of some libraries, without debug information. Those lose here.
-    artifacts.sort(key=lambda each: bool(each["profile"]["debuginfo"]))
+    # Build scripts have their own copies of some libraries. Prefer those that the command links.
+    listing = ["rustc", "-Zls=root", BUILD / "libconcoord_cli.rlib"]
+    linked = subprocess.check_output(listing, env={**os.environ, "RUSTC_BOOTSTRAP": "1"}, text=True)
+    stems = {f"lib{word}" for word in linked.split()}
+    artifacts.sort(key=lambda each: any(Path(it).stem in stems for it in each["filenames"]))
     files = {
         each["package_id"]: file
         for each in artifacts

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import enum
+import os
 from typing import Protocol
 
 from long.released.old_suites.tree import PROCESSES
+from support.needs import SKIPPED_VARIABLE
 
 SKIPPED_SHARE_MAX = 0.02
-REPEATED_MAX = 20
-"""More failures than these are not due to a busy machine."""
 
 
 class Outcome(enum.Enum):
@@ -24,22 +24,20 @@ class Suite(Protocol):
 
 
 def check(suite: Suite, tests: list[str], processes: int = PROCESSES) -> None:
-    """Run tests. Some have tight time limits, so one that fails beside others runs again alone."""
+    """Run tests once. One that reports no outcome has failed."""
     assert tests, "no test is selected"
-    outcomes = dict.fromkeys(tests, Outcome.FAILED)
+    ended, output = suite.run(tests, processes)
+    outcomes = dict.fromkeys(tests, Outcome.FAILED) | ended
 
     def having(outcome: Outcome) -> list[str]:
         return [test for test, it in outcomes.items() if it is outcome]
 
-    ended, output = suite.run(tests, processes)
-    outcomes |= ended
-    if processes > 1 and 0 < len(failed := having(Outcome.FAILED)) <= REPEATED_MAX:
-        print("\nThese run again, alone:", *failed, sep="\n  ")
-        ended, output = suite.run(failed, 1)
-        outcomes |= ended
     failed, skipped = having(Outcome.FAILED), having(Outcome.SKIPPED)
     print(f"\n{len(having(Outcome.PASSED))} passed, {len(skipped)} skipped", *skipped, sep="\n  ")
     assert not failed, "\n".join([output, "These old tests fail:", *failed])
     assert len(skipped) <= SKIPPED_SHARE_MAX * len(tests), (
         "too many old tests are skipped: run them as root, after `scripts/setup test long`"
     )
+    if path := os.environ.get(SKIPPED_VARIABLE):
+        with open(path, "a") as listed:
+            listed.writelines(f"skipped in an old release\t{each}\n" for each in skipped)
