@@ -69,11 +69,11 @@ class Threads:
         """Yield 1, 2 and so on until the run stops. It makes up for at most a second of delay."""
         due = time.monotonic()
         for number in itertools.count(1):
-            self.unpaused.wait()
             due = max(due + 1 / per_second, time.monotonic() - 1)
             self._progress[threading.current_thread()] = due
             if self.stopping.wait(due - time.monotonic()):
                 return
+            self.unpaused.wait()
             yield number
 
     def count(self, what: str) -> None:
