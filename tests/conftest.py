@@ -107,5 +107,5 @@ def shared(cluster_of_file: Cluster) -> Iterator[Cluster]:
 def site(tmp_path: Path) -> Iterator[Site]:
     """Start durable replicas whose class the test changes, and kill them after it."""
     site = Site(tmp_path)
-    yield site
-    site.kill()
+    with site.cluster:
+        yield site

@@ -115,8 +115,8 @@ class Classes(Site):
 @pytest.fixture
 def site(tmp_path):
     site = Classes(tmp_path)
-    yield site
-    site.kill()
+    with site.cluster:
+        yield site
 
 
 def test_cluster_without_worker_gains_classes_once(site: Classes) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 from support.paths import CART
 from test_classes import SCHEDULE, Classes
@@ -12,15 +10,16 @@ from test_classes import SCHEDULE, Classes
 @pytest.fixture
 def site(tmp_path):
     site = Classes(tmp_path)
-    yield site
-    site.kill()
+    with site.cluster:
+        yield site
 
 
 def test_embedded_class_is_removed_added_and_called_without_python(site: Classes) -> None:
     for number in (0, 1):
         command = [CART, site.address(number), site.address(0, 1), site.folder / str(number)]
-        site.processes[number] = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    assert all(process.stdout.readline() for process in site.processes.values())
+        site.cluster.replicas.append(site.cluster.spawn(number, *command))
+        site.cluster.running.add(number)
+    assert all(map(site.cluster.line_of, site.cluster.replicas))
     upgrade = ("upgrade", "--python", "/no/python")
     assert site.json("classes")["classes"][0]["kind"] == "embedded"
     assert not site.json(*upgrade, "Cart")["upgraded"]

@@ -147,8 +147,7 @@ def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
     with concoord.connect(site.address(1)) as old, concoord.connect(site.address(2)) as new:
         assert (old.all(), new.all(), new.fee()) == (["saved"], ["saved", "migrated"], 1)
     site.write(3, with_migration("raise KeyError"))
-    site.launch(3, "-o", "ledger.Ledger", words=restore)
-    assert site.processes[3].wait(60) == 1
+    assert site.launch(3, "-o", "ledger.Ledger", words=restore).wait(60) == 1
     assert "raise KeyError" in site.log(3)
 
 
@@ -171,8 +170,7 @@ def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site
     restore = ("snapshot", "restore", "../backup", "-o", "ledger.Ledger")
     for number in 1, 2, 3:
         site.write(number, source("y x"))
-    site.launch(1, words=restore)
-    assert site.processes[1].wait(60) == 1
+    assert site.launch(1, words=restore).wait(60) == 1
     for part in "KeyError: 'IS_OLD'", "--python OLD", "--by-position":
         assert part in site.log(1)
     site.start(2, f"--python={sys.executable}", f"--python={old_python}", words=restore)
@@ -228,8 +226,7 @@ def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: S
 def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -> None:
     site.form(2)
     site.start(2, "--witness", "-b", site.address(0))
-    site.launch(3, "-b", site.address(2), "--python", "/bin/false")
-    assert site.processes[3].wait(60) == 1
+    assert site.launch(3, "-b", site.address(2), "--python", "/bin/false").wait(60) == 1
     assert "joined" not in site.log(3)
     site.start(4, "-b", site.address(2))
     # The witness knows no class, but must name the leader to a client of any.
@@ -252,16 +249,14 @@ def other_pythons() -> dict[int, str]:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_python_changes_one_host_after_the_other(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_python_changes_one_host_after_the_other(site: Site, tmp_path: Path) -> None:
     pythons = other_pythons()
     if not pythons:
         pytest.skip("only one version of Python is installed")
     # The extension module works with all of them.
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib" / "concoord").symlink_to(Path(concoord.__file__).parent)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "lib"))
+    site.cluster.environment["PYTHONPATH"] = str(tmp_path / "lib")
 
     def restart_each(*pythons: str) -> None:
         for number in range(3):

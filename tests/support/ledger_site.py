@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -70,34 +69,32 @@ class Site:
     """Durable replicas, each in its own folder, and the folder of a developer."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.host = Cluster().host
-        self.processes: dict[int, subprocess.Popen[str]] = {}
+        self.cluster = Cluster(folder, "--data-dir=data", size=5)
+        self.folder, self.log = folder, self.cluster.log
+        # The test and the replicas share the user's key.
+        self.cluster.environment.clear()
 
     def address(self, *numbers: int) -> str:
-        return ",".join(f"{self.host}:{14000 + number}" for number in numbers or self.processes)
+        return ",".join(self.cluster.addresses[n] for n in numbers or sorted(self.cluster.running))
 
     def write(self, where: object, source: str, name: str = "ledger.py") -> None:
         file = self.folder / str(where) / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(source)
 
-    def command(self, where: object, *words: str, stderr=subprocess.PIPE):
-        folder = self.folder / str(where)
-        folder.mkdir(exist_ok=True)
-        command = [*CONCOORD, *words]
-        return subprocess.Popen(
-            command, cwd=folder, stdout=subprocess.PIPE, stderr=stderr, text=True
-        )
+    def place(self, where: object) -> Path:
+        (folder := self.folder / str(where)).mkdir(exist_ok=True)
+        return folder
 
-    def launch(self, number: int, *options: str, words=("replica",)) -> None:
-        place = ["--data-dir", "data", "-a", self.host, "-p", str(14000 + number)]
-        with (self.folder / f"{number}.log").open("a") as log:
-            self.processes[number] = self.command(number, *words, *place, *options, stderr=log)
+    def command(self, where: object, *words: str):
+        folder = self.place(where)
+        return self.cluster.spawn(where, *CONCOORD, *words, folder=folder, stderr=subprocess.PIPE)
+
+    def launch(self, number: int, *options: str, words=("replica",)):
+        return self.cluster.launch(number, *words, *options, folder=self.place(number))
 
     def start(self, number: int, *options: str, words=("replica",)) -> None:
-        self.launch(number, *options, words=words)
-        assert "connected" in self.processes[number].stdout.readline(), self.log(number)
+        assert "connected" in self.cluster.line_of(self.launch(number, *options, words=words))
 
     def form(self, size: int) -> None:
         """Start a cluster. Only the first replica has the class."""
@@ -107,12 +104,8 @@ class Site:
             self.start(number, "-b", self.address(0))
 
     def kill(self, *numbers: int) -> None:
-        for number in numbers or list(self.processes):
-            with self.processes.pop(number) as process:
-                process.kill()
-
-    def log(self, number: int) -> str:
-        return (self.folder / f"{number}.log").read_text()
+        for number in numbers or list(self.cluster.running):
+            self.cluster.kill(number)
 
     def begin_upgrade(self, source: str, *options: str):
         self.write("dev", source)
@@ -125,9 +118,8 @@ class Site:
         return output
 
     def has_equal_digests(self) -> bool:
-        output, _ = self.command("dev", "status", "--json", "-b", self.address()).communicate()
-        digests = [member.get("digest") for member in json.loads(output or "{}").get("members", [])]
-        return len(digests) == len(self.processes) and len(set(digests)) == 1 and all(digests)
+        digests = [member.get("digest") for member in self.cluster.status()["members"]]
+        return len(digests) == len(self.cluster.running) and len(set(digests)) == 1 and all(digests)
 
     @contextlib.contextmanager
     def under_load(self):
@@ -152,4 +144,4 @@ class Site:
                 caller.result()
             assert ledger.all() == sorted(positions, key=positions.get)
         until(self.has_equal_digests)
-        assert not any("diverged" in self.log(number) for number in self.processes)
+        assert not any("diverged" in self.log(number) for number in self.cluster.running)
