@@ -25,7 +25,7 @@ from concoord.testing import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(7200)]
 
-TESTS_MIN = {"2.0": {".py": 1, ".rs": 1}, "2.1": {".py": 1, ".rs": 1}}
+TESTS_MIN = {"2.0": {".py": 310, ".rs": 160}, "2.1": {".py": 1080, ".rs": 215}}
 """How many tests must remain after the exclusions."""
 
 
