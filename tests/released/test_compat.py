@@ -130,8 +130,8 @@ def test_gateway_has_the_old_statuses(gateways):
 
 def test_token_for_some_objects_lists_none(cluster, gateways, is_old, tmp_path):
     file = tmp_path / "token"
-    file.write_text(token("--read", "Map/none"))
-    listed = Api(gateways[0 if is_old else 1].url, file.read_text()).ask("GET", "objects")
+    token("--read", "Map/none", "-o", file)
+    listed = Api(gateways[0 if is_old else 1].url, file.read_text().strip()).ask("GET", "objects")
     assert listed == ("403 missing-right" if is_old else [])
     run("objects", "-b", cluster.address, "--key", file, code=8 if is_old else 0)
 
@@ -179,7 +179,8 @@ def test_closing_an_asyncio_borrower_ends_the_session(cluster, is_old, is_guarde
 
 
 def test_closing_a_borrower_ends_its_waiting_call(cluster, gateways):
-    with compat("2.0"), ThreadPoolExecutor() as pool, concoord.Session(cluster.address) as session:
+    session = concoord.Session(cluster.address)
+    with compat("2.0"), ThreadPoolExecutor() as pool, contextlib.closing(session):
         queue = Queue(session=session)
         waiting = pool.submit(queue.get)
         until(lambda: gateways[0].ask("GET", "objects/Queue")["parked"])
@@ -240,9 +241,14 @@ def test_token_expires_at_its_time_of_day(cluster, tmp_path):
     token("--call", "*", "--expires", end.replace(tzinfo=None).isoformat(), "-o", tmp_path / "t")
     with Counter(f"{cluster.address}?key={tmp_path}/t") as counter:
         counter.increment()
-        with pytest.raises(AccessDeniedError, match="expired"):
+        # The replica closes the connection, perhaps during a call.
+        with pytest.raises(ConcoordError):
             until(counter.increment)
     assert datetime.now(timezone.utc) >= end
+    assert (
+        "expired"
+        in run("call", "variable", "-b", cluster.address, "--key", tmp_path / "t", code=8).stderr
+    )
 
 
 def test_time_of_an_expiry_is_never_dropped(is_old, tmp_path):

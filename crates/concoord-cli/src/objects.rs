@@ -164,17 +164,20 @@ fn list(
         // Release 2.0 refuses a token that would get only a part of the list, as this call does.
         cluster_classes::list(client)?;
     }
+    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
         Some(name) => match interfaces(client)?.find(name, Prefer::BuiltIn) {
-            Err(_) if compat == Compat::V2_0 => name.to_owned(),
+            Err(_) if compat == Compat::V2_0 => {
+                say_result(options.json, &json!([]), &table(&rows));
+                return Ok(());
+            }
             found => found?.class.clone(),
         },
     };
     let prefix = selection.prefix.as_deref().unwrap_or_default();
     let found = client.objects(&class, prefix, selection.after.as_deref());
     let mut objects = Vec::new();
-    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     for object in found.limit(selection.limit.unwrap_or(usize::MAX)) {
         let ObjectName { class, name } = object?;
         objects.push(json!({ "class": class, "name": name }));
