@@ -51,8 +51,9 @@ fn value<T: Clone + Send + Sync + 'static>(option: &Arg, text: &str) -> Option<T
 #[test]
 fn each_duration_takes_units_and_a_plain_number_is_seconds() {
     let is_duration = |option: &Arg| {
-        has_type::<Duration>(option)
-            || mentions(option, &["duration", "seconds", "ms", "timeout", "ttl", "interval"])
+        let words = ["duration", "seconds", "ms", "timeout", "ttl", "interval"];
+        // WHEN is a point in time, which a duration may describe.
+        has_type::<Duration>(option) || (mentions(option, &words) && value_name(option) != "WHEN")
     };
     let durations: Vec<_> = options().into_iter().filter(|(_, it)| is_duration(it)).collect();
     assert!(durations.len() > 30, "{}", durations.len());
