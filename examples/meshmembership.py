@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections.abc import Hashable
 from datetime import timedelta
 from numbers import Number
 from typing import Any
@@ -23,22 +24,20 @@ class Group:
         self.epoch = 0
         self.members: list[Any] = []
         self.votes: dict[Any, set[int]] = {}
-        self.waiting: list[Any] = []
-        """The parked calls of `wait`."""
-        self.lost_calls: dict[Any, int] = {}
-        """Those that end with their session, each with its number from `call_when_lost`."""
+        self.waiting: Any = {}
+        """The parked calls of `wait`, each with its number from `call_when_lost`.
+
+        It is a list, as in release 2.0, after a unit test has passed an unhashable command.
+        """
         self.deadlines: dict[Any, int] = {}
         """Those with a timeout, each with its number from `call_later`."""
         self.owners: dict[Any, tuple[int, int | None]] = {}
         """The ephemeral members, each with its session and its number from `call_when_lost`."""
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Convert what earlier releases have stored. In 2.1, `waiting` also had the numbers."""
-        for name, value in {"lost_calls": {}, "deadlines": {}, "owners": {}, **state}.items():
+        """Add the attributes that release 2.0 has not stored."""
+        for name, value in {"deadlines": {}, "owners": {}, **state}.items():
             setattr(self, name, value)
-        if isinstance(waiting := state["waiting"], dict):
-            self.waiting = list(waiting)
-            self.lost_calls = {each: it for each, it in waiting.items() if it is not None}
 
     def remove(self, node: object) -> None:
         """Remove a member."""
@@ -65,20 +64,14 @@ class Group:
 
     def forget(self, command: Any) -> None:
         """Forget a call of `wait`, if it is one of this group."""
-        if command in self.waiting:
-            self.waiting.remove(command)
-        # A local object has no numbers, and its commands need not be hashable.
-        for numbers in self.lost_calls, self.deadlines:
-            if numbers and command in numbers:
-                concoord.cancel_later(numbers.pop(command))
-
-    def forget_when_lost(self, command: Any) -> None:
-        """Treat a call as cancelled when its session ends."""
-        session = _session(command)
-        if session is None:
+        if isinstance(self.waiting, list):
+            self.waiting = [each for each in self.waiting if each != command]
             return
-        if (number := _call_when_lost(session, "__concoord_cancelled__", command)) is not None:
-            self.lost_calls[command] = number
+        if not isinstance(command, Hashable):
+            return
+        for number in self.waiting.pop(command, None), self.deadlines.pop(command, None):
+            if number is not None:
+                concoord.cancel_later(number)
 
 
 class MeshMembership:
@@ -166,8 +159,10 @@ class MeshMembership:
                 if seconds != math.inf:
                     timer = concoord.call_later(seconds, "_time_out", _concoord_command)
                     group.deadlines[_concoord_command] = timer
-                group.waiting.append(_concoord_command)
-                group.forget_when_lost(_concoord_command)
+                if isinstance(group.waiting, list) or not isinstance(_concoord_command, Hashable):
+                    group.waiting = [*group.waiting, _concoord_command]
+                else:
+                    group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)
                 raise BlockingReturn(True)
             # A local object waits for other threads.
             time.sleep(0.01)  # concoord: ignore
@@ -204,11 +199,10 @@ class MeshMembership:
             group.forget(command)
 
     def __concoord_migrate__(self) -> None:
-        """Watch the sessions of calls that release 2.0 has stored. An upgrade calls this method."""
+        """Convert the lists of calls that release 2.0 has stored. An upgrade calls this method."""
         for group in self.groups.values():
-            for command in group.waiting:
-                if command not in group.lost_calls:
-                    group.forget_when_lost(command)
+            if isinstance(group.waiting, list):
+                group.waiting = {each: _forget_when_lost(each) for each in group.waiting}
 
     @readonly
     def get_groups(self) -> list[Any]:
@@ -235,6 +229,12 @@ class MeshMembership:
         """Return `minsize`, the epoch and the members."""
         group = self.groups[gname]
         return group.minsize, group.epoch, group.members
+
+
+def _forget_when_lost(command: Any) -> int | None:
+    """Treat a call as cancelled when its session ends. Return a number for `cancel_later`."""
+    session = _session(command)
+    return None if session is None else _call_when_lost(session, "__concoord_cancelled__", command)
 
 
 def _session(command: Any) -> int | None:

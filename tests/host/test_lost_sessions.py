@@ -186,7 +186,11 @@ def test_further_upgrade_adds_no_registration(of):
         (
             MESH,
             "meshmembership.py",
-            {"group.forget_when_lost(_concoord_command)": "pass"},
+            {
+                "group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)": (
+                    "group.waiting = [*group.waiting, _concoord_command]"
+                )
+            },
         ),
         (
             OFFICE,
