@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 VERSION = 3
-ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 """The cluster version, unless a test names another one."""
+ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 
 
 def _table():
