@@ -172,7 +172,7 @@ impl Scan {
         if number != next {
             return Err(ScanError::Missing(next));
         }
-        let blank = bytes.iter().all(|byte| *byte == 0);
+        let blank = written_length(bytes) == 0;
         self.log.void.push(Void { segment: number, size: bytes.len() as u64, blank });
         Ok(())
     }
@@ -221,10 +221,7 @@ impl Scan {
         if self.has_batch(number, end + BLOCK, bytes) {
             return Err(damaged(number, read.end(), PERSISTED_DATA_IS_MISSING));
         }
-        // The rest is a torn tail up to its last byte that is not zero.
-        let rest = bytes.get(end..).unwrap_or_default();
-        let torn = rest.iter().rposition(|byte| *byte != 0);
-        read.torn = torn.map_or(0, |last| last as u64 + 1);
+        read.torn = written_length(bytes.get(end..).unwrap_or_default()) as u64;
         Ok(read)
     }
 
@@ -255,6 +252,15 @@ impl ScannedSegment {
         while self.ends.pop_if(|(batch, _)| *batch > end).is_some() {}
         self.records.truncate(self.ends.last().map_or(0, |(_, records)| *records));
     }
+}
+
+/// Returns the length without trailing zeros.
+fn written_length(mut bytes: &[u8]) -> usize {
+    // Most of a segment is often blank, and whole blocks are quicker to compare.
+    while let Some(rest) = bytes.strip_suffix(&[0; BLOCK]) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 const PERSISTED_DATA_IS_MISSING: &str = "persisted data is missing";
