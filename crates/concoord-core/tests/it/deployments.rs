@@ -4,7 +4,7 @@ use concoord_protocol::version::Versions;
 use concoord_protocol::view::View;
 
 use crate::sim::{
-    SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, shuffled,
+    SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, seeds, shuffled,
 };
 use crate::world::disk::End;
 use crate::world::{OLD, PREVIOUS, World};
@@ -65,7 +65,7 @@ fn one_cluster_is_founded_moved_and_upgraded_under_faults() {
 /// It waited for ever to be added.
 #[test]
 fn old_replica_is_refused_if_the_version_is_raised_right_after_its_handshake() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = founders(seed, 3);
         world.install(0, NEW);
         world.install(1, NEW);

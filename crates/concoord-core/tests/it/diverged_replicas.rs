@@ -2,7 +2,7 @@
 
 use concoord_protocol::view::RemovalReason;
 
-use crate::sim::{SECOND, cluster, for_seeds};
+use crate::sim::{SECOND, cluster, for_seeds, seeds};
 use crate::world::World;
 use crate::world::disk::End;
 
@@ -78,7 +78,7 @@ fn converge(world: &mut World) {
 
 #[test]
 fn diverged_follower_installs_the_state_of_the_majority() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = busy(seed, 3);
         let follower = world.follower();
         diverge_and_check_recovery(&mut world, follower);
@@ -87,7 +87,7 @@ fn diverged_follower_installs_the_state_of_the_majority() {
 
 #[test]
 fn diverged_leader_steps_down() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = busy(seed, 3);
         let leader = world.leader();
         diverge_and_check_recovery(&mut world, leader);
@@ -97,7 +97,7 @@ fn diverged_leader_steps_down() {
 
 #[test]
 fn with_two_replicas_the_follower_installs_the_state_of_the_leader() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = busy(seed, 2);
         let follower = world.follower();
         diverge_and_check_recovery(&mut world, follower);
@@ -115,7 +115,7 @@ fn with_two_replicas_the_follower_installs_the_state_of_the_leader() {
 
 #[test]
 fn diverged_durable_replica_installs_another_state() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         for replicas in [2, 3] {
             let mut world = World::new(seed);
             (world.hosted, world.durable) = (true, true);
@@ -145,7 +145,7 @@ fn diverged_durable_replica_installs_another_state() {
 /// until the dead replica is removed. Until then no digest has a majority.
 #[test]
 fn diverged_replica_is_not_removed_while_its_vote_is_needed() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = busy(seed, 3);
         let leader = world.leader();
         let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
@@ -249,7 +249,7 @@ fn diverged_leader_judges_no_other_replica() {
 /// The leader dies before the diverged follower has joined again.
 #[test]
 fn diverged_replica_serves_calls_if_it_has_the_only_copy() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         // The kernel proves that the leader is dead.
         (world.hosted, world.same_host) = (true, true);

@@ -6,7 +6,7 @@ use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSele
 use concoord_protocol::view::{Cause, Role};
 use tracing::Level;
 
-use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
+use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
 use crate::world::World;
 use crate::world::disk::End;
 
@@ -157,7 +157,7 @@ fn refusals_for_less_than_a_second_prove_nothing() {
 
 #[test]
 fn dropped_packets_prove_nothing() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = two_hosts(seed, true);
         world.partition(0, 1);
         if seed % 2 == 0 {
@@ -172,7 +172,7 @@ fn dropped_packets_prove_nothing() {
 
 #[test]
 fn paused_member_is_not_declared_dead_and_declares_nobody_dead() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = seed % 2 == 0;
         world.refused_is_dead = true;
@@ -189,7 +189,7 @@ fn paused_member_is_not_declared_dead_and_declares_nobody_dead() {
 /// Two members die and return in turn, and no acknowledged call is lost.
 #[test]
 fn two_members_that_die_and_return_in_turn_lose_no_call() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut world = two_hosts(seed, true);
         for _ in 0..3 {
             world.add_client(40);
@@ -248,7 +248,7 @@ fn member_removed_while_paused_does_not_continue_alone() {
 /// proof of death.
 #[test]
 fn members_that_both_continued_alone_refuse_each_other_and_log_an_error() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = two_hosts(seed, true);
         check_calls(&mut world);
         (world.cut_links_refuse, world.expects_split_brain) = (true, true);
@@ -341,7 +341,7 @@ fn force_solo_and_restart(world: &mut World, node: usize) {
 
 #[test]
 fn forced_learner_votes_and_survives_a_restart() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.durable = true;
         cluster(&mut world, 1);
@@ -397,7 +397,7 @@ fn forced_replica_that_was_removed_survives_a_restart() {
 /// The other members were not dead. They discard their state and join again.
 #[test]
 fn members_that_return_after_a_forced_recovery_join_as_newcomers() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = false;
         cluster(&mut world, 3);
@@ -444,7 +444,7 @@ fn forced_replica_discards_uncommitted_membership_changes() {
 
 #[test]
 fn any_member_can_remove_a_member_which_does_not_return() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         for asked in 0..3 {
             let mut world = World::new(seed);
             cluster(&mut world, 3);
@@ -674,7 +674,7 @@ fn admin_requests_are_limited_in_total_and_per_connection() {
 /// A leader that is cut off answers neither reads nor calls, and says why.
 #[test]
 fn leader_that_is_cut_off_answers_no_call_and_reports_the_lost_quorum() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = false;
         cluster(&mut world, 3);

@@ -10,7 +10,7 @@ use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Versions;
 use concoord_protocol::view::Role;
 
-use crate::sim::{SECOND, check_calls, cluster, recover_and_check};
+use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
 use crate::world::disk::End;
 use crate::world::{OLD, World};
 
@@ -62,7 +62,7 @@ fn promoted_learner_forgets_a_silent_leader_before_it_knows_of_its_promotion() {
 #[test]
 fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
     let received = |world: &World| world.counts().get("snapshot received").copied();
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         if seed % 2 == 1 {
             world.release = OLD;
@@ -171,7 +171,7 @@ fn follower_forwards_each_call_once_and_a_bounded_number_of_bytes_at_a_time() {
 /// leader is the same.
 #[test]
 fn requests_lost_with_a_stream_are_sent_again_to_the_same_leader() {
-    for seed in 0..100 {
+    for seed in seeds(100) {
         let mut world = World::new(seed);
         world.same_host = false;
         cluster(&mut world, 3);
@@ -231,7 +231,7 @@ fn sessions_per_connection_are_limited() {
 /// learn of that, all have the same state in the end.
 #[test]
 fn replicas_agree_on_a_call_that_crashed_on_only_two_of_them() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut world = World::new(seed);
         (world.hosted, world.sends_poison) = (true, true);
         cluster(&mut world, 3);
@@ -248,7 +248,7 @@ fn replicas_agree_on_a_call_that_crashed_on_only_two_of_them() {
 /// The leader that knows of a crash is paused before the cluster has committed to skip the call.
 #[test]
 fn crashing_call_is_skipped_although_the_leader_changes() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut world = World::new(seed);
         (world.hosted, world.sends_poison) = (true, true);
         cluster(&mut world, 3);
@@ -283,7 +283,7 @@ fn newcomer_that_leaves_at_once_does_not_cost_the_quorum() {
 /// A first replica that starts late in a run waits for greetings as long as any other.
 #[test]
 fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = true;
         cluster(&mut world, 2);
@@ -301,7 +301,7 @@ fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
 /// A cluster greets the address of a killed member, where a replica for another cluster starts.
 #[test]
 fn joining_replica_prefers_its_bootstrap_to_an_earlier_greeting() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         (world.same_host, world.expects_split_brain) = (true, true);
         cluster(&mut world, 2);
@@ -322,7 +322,7 @@ fn joining_replica_prefers_its_bootstrap_to_an_earlier_greeting() {
 /// behind.
 #[test]
 fn left_behind_member_learns_so_from_a_joining_replica() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         (world.same_host, world.durable) = (true, true);
         cluster(&mut world, 2);
@@ -345,7 +345,7 @@ fn left_behind_member_learns_so_from_a_joining_replica() {
 /// would take itself for the survivor.
 #[test]
 fn at_most_one_of_two_members_continues_alone() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut world = World::new(seed);
         (world.same_host, world.durable) = (true, true);
         cluster(&mut world, 2);
@@ -368,7 +368,7 @@ fn at_most_one_of_two_members_continues_alone() {
 /// otherwise.
 #[test]
 fn leader_that_commits_its_own_removal_notifies_the_other_member() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut world = World::new(seed);
         (world.same_host, world.durable) = (false, true);
         cluster(&mut world, 2);
@@ -388,7 +388,7 @@ fn leader_that_commits_its_own_removal_notifies_the_other_member() {
 
 #[test]
 fn member_does_not_continue_alone_if_another_one_missed_a_removal() {
-    for seed in 0..100 {
+    for seed in seeds(100) {
         let mut world = World::new(seed);
         hidden_removal(&mut world);
         recover_and_check(&mut world);
@@ -435,7 +435,7 @@ pub(crate) fn hidden_removal(world: &mut World) {
 /// connected gets an answer.
 #[test]
 fn client_that_waits_for_a_session_gets_one() {
-    for seed in 0..100 {
+    for seed in seeds(100) {
         let mut world = World::new(seed);
         world.snapshot_bytes = 1_000;
         cluster(&mut world, 3);
@@ -508,7 +508,7 @@ fn lagging_member_answers_a_leader_that_is_not_in_its_view() {
 /// leader, which was left with the dead one.
 #[test]
 fn member_is_not_removed_while_the_others_may_be_dead() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         world.same_host = false;
         cluster(&mut world, 3);
@@ -528,7 +528,7 @@ fn member_is_not_removed_while_the_others_may_be_dead() {
 /// The same for a member that was to leave and rejoin with the state of the others.
 #[test]
 fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         (world.same_host, world.hosted) = (false, true);
         cluster(&mut world, 3);

@@ -7,7 +7,7 @@ use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, Request};
 use concoord_protocol::value::Value;
 
 use crate::member_changes::run_admin;
-use crate::sim::{SECOND, cluster};
+use crate::sim::{SECOND, cluster, seeds};
 use crate::world::clients::object;
 use crate::world::disk::End;
 use crate::world::{Time, World};
@@ -63,7 +63,7 @@ fn every_replica_reports_an_expired_session() {
 
 #[test]
 fn follower_confirms_a_session_only_after_asking_the_leader() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         cut_off_follower(seed);
     }
 }
@@ -175,7 +175,7 @@ fn keep_alives_of_a_thousand_clients_share_a_few_messages() {
 /// again.
 #[test]
 fn session_ids_stay_unique_when_one_of_two_replicas_continues_alone() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let is_forced = seed % 2 == 1;
         let mut world = World::new(seed);
         world.same_host = !is_forced;
@@ -206,7 +206,7 @@ fn session_ids_stay_unique_when_one_of_two_replicas_continues_alone() {
 
 #[test]
 fn call_takes_effect_once_although_the_leader_dies_right_after_it() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let (mut world, leader, _) = three(seed, false);
         let client = world.client();
         let call = world.submit(client, object("test.List", ""), "append", vec![Value::Int(7)]);

@@ -14,10 +14,15 @@ use crate::world::{OLD, PREVIOUS, Time, World};
 pub(crate) const SECOND: Time = 1_000_000;
 
 /// The default number of runs. `make test-long` has many more.
-const SEEDS: u64 = 25;
+const SEEDS: u64 = 12;
 
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
+
+/// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise the first four.
+pub(crate) fn seeds(all: u64) -> Range<u64> {
+    0..std::env::var_os("SIM_SEEDS").map_or(4, |_| all)
+}
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one
 /// never did, because a fault that never occurs tests nothing.

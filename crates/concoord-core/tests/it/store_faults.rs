@@ -11,7 +11,7 @@ use crate::history::{self, Kind, check};
 use crate::list::LIST;
 use crate::sim::{
     SECOND, add_clients, any_end, apply_faults, check_calls, cluster, durable_fault, for_seeds,
-    recover_and_check, restart_all, vary_checkpoints,
+    recover_and_check, restart_all, seeds, vary_checkpoints,
 };
 use crate::world::World;
 use crate::world::clients::object;
@@ -138,7 +138,7 @@ fn only_replica_stops_if_its_store_is_damaged() {
 
 #[test]
 fn newcomer_with_a_slow_disk_sends_a_backup_once_it_has_stored_its_snapshot() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         backup_of_a_newcomer(seed);
     }
 }

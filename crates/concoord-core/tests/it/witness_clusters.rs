@@ -6,7 +6,7 @@ use concoord_protocol::view::{Role, View};
 
 use crate::sim::{
     ALWAYS, DURABLE, SECOND, add_clients, all, apply_faults, change, check_calls, cluster,
-    durable_fault, for_seeds, recover_and_check, run_under_faults,
+    durable_fault, for_seeds, recover_and_check, run_under_faults, seeds,
 };
 use crate::world::World;
 use crate::world::disk::End;
@@ -58,7 +58,7 @@ fn durable_calls_survive_faults_beside_a_witness() {
 /// other for ever.
 #[test]
 fn two_leaving_replicas_keep_one_leader() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         world.same_host = false;
         two_replicas_and_a_witness(&mut world);
@@ -103,7 +103,7 @@ fn members_come_and_go_beside_a_witness() {
 /// may not tell it that it was removed, and it knew nobody else to ask.
 #[test]
 fn left_behind_member_learns_so_from_a_replica_it_has_never_met() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         world.same_host = false;
         two_replicas_and_a_witness(&mut world);
@@ -137,7 +137,7 @@ fn members_change_beside_a_witness(seed: u64) -> World {
 
 #[test]
 fn witness_waits_for_the_last_replica_with_the_object() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         restart_last_replica_beside_a_witness(seed);
     }
 }
@@ -162,7 +162,7 @@ pub(crate) fn restart_last_replica_beside_a_witness(seed: u64) -> World {
 
 #[test]
 fn either_of_two_replicas_may_die_beside_a_witness() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = seed % 2 == 0;
         two_replicas_and_a_witness(&mut world);
@@ -177,7 +177,7 @@ fn either_of_two_replicas_may_die_beside_a_witness() {
 /// transfers the leadership. No acknowledged call is lost.
 #[test]
 fn witness_passes_the_last_calls_to_the_replica_with_the_object() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed);
         world.same_host = false;
         two_replicas_and_a_witness(&mut world);
@@ -260,7 +260,7 @@ fn no_replica_serves_while_only_a_dead_one_has_the_last_calls() {
 
 #[test]
 fn witness_never_continues_alone() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         (world.same_host, world.refused_is_dead) = (true, true);
         two_replicas_and_a_witness(&mut world);
@@ -287,7 +287,7 @@ fn witness_never_continues_alone() {
 /// replica must not discard the last copy because a witness reports the removal.
 #[test]
 fn replica_keeps_its_state_if_only_a_witness_reports_its_removal() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut world = World::new(seed);
         (world.same_host, world.durable) = (false, true);
         two_replicas_and_a_witness(&mut world);
