@@ -234,7 +234,7 @@ fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
     expiry
         .ok()
         .filter(|expiry| !expiry.has_passed(now))
-        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01, in UTC")
+        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01 or 2030-06-01T08:00, in UTC")
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {

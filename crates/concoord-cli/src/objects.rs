@@ -168,6 +168,7 @@ fn list(
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
         Some(name) => match interfaces(client)?.find(name, Prefer::BuiltIn) {
+            // For release 2.0, an ambiguous short name is unknown, too.
             Err(_) if compat == Compat::V2_0 => {
                 say_result(options.json, &json!([]), &table(&rows));
                 return Ok(());
