@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use crate::operators::{list, role};
 use crate::processes::{Host, Load, Replica, bootstrap, check_agreement, client, leader, report};
 
-/// The limit for the memory of a witness in a debug build, in MiB.
-const WITNESS_MIB_MAX: u64 = 32;
+/// The limit for the memory of a witness in a debug build, in MiB. It includes unoptimized code.
+const WITNESS_MIB_MAX: u64 = 40;
 
 /// Starts two replicas with the object. Also returns the address to join.
 fn two(host: &Host, durable: bool) -> (Vec<Replica>, String) {

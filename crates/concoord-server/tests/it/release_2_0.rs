@@ -67,6 +67,7 @@ fn configuration_has_valid_defaults_and_is_checked() {
         WorkerSpec::python(&["python3".into()], classes)
     });
     assert_eq!(object.worker.classes, ["shop.Cart"]);
+    #[expect(unused_qualifications, reason = "both paths must name one type")]
     let mut config: ReplicaConfig =
         concoord_server::ReplicaConfig::new(([127, 0, 0, 1], 14000).into(), object);
     assert_eq!(config.check(), Ok(()));
