@@ -18,7 +18,7 @@ from support.waiting import until
 import concoord
 from concoord import aio
 from concoord.aio import schedule as aio_schedule
-from concoord.exception import AccessDeniedError, BlockingReturn, ClosedError, ConcoordError
+from concoord.exception import AccessDeniedError, BlockingReturn, ConcoordError, SessionExpiredError
 from concoord.object import schedule as hosted
 from concoord.object.meshmembership import MeshMembership
 from concoord.proxy import Counter, Lock, Queue
@@ -185,7 +185,7 @@ def test_closing_a_borrower_ends_its_waiting_call(cluster, gateways):
         waiting = pool.submit(queue.get)
         until(lambda: gateways[0].ask("GET", "objects/Queue")["parked"])
         queue.close()
-        assert isinstance(waiting.exception(30), ClosedError)
+        assert isinstance(waiting.exception(30), SessionExpiredError)
 
 
 def test_rate_limiter_connects_at_once(is_old):
