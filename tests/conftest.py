@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import os
 from typing import TYPE_CHECKING
@@ -28,6 +29,20 @@ settings.load_profile("concoord")
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    _mark_long_cases(items)
+    _group(items)
+
+
+def _mark_long_cases(items: list[pytest.Function]) -> None:
+    cases = collections.Counter()
+    for item in items:
+        if marker := item.get_closest_marker("long_after"):
+            cases[item.function] += 1
+            if cases[item.function] > marker.args[0]:
+                item.add_marker(pytest.mark.long)
+
+
+def _group(items: list[pytest.Function]) -> None:
     """Group the tests that one process of pytest-xdist runs one after the other.
 
     Usually a file is a group. All tests that use the default ports of 127.0.0.1 share one group.

@@ -34,6 +34,7 @@ def machine() -> Iterator[Machine]:
 
 @pytest.mark.parametrize("home", ["true", "chmod 555 {0}", "mount --bind -o ro {0} {0}"])
 @pytest.mark.parametrize("commands", [(FIRST, SECOND, SUDO_JOIN), (SUDO_FIRST, SECOND)])
+@pytest.mark.long_after(1)
 def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
     machine: Machine, home: str, commands: tuple[str, ...]
 ) -> None:
@@ -47,6 +48,7 @@ def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
 
 
 @pytest.mark.parametrize("sudo", ["", "sudo"])
+@pytest.mark.long_after(1)
 def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
     machine.start("ann", f"{sudo} {FIRST} --data-dir data --audit-log audit")
     machine.run("ann", "concoord snapshot save backup")

@@ -114,7 +114,8 @@ def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("first", [[], pytest.param(["bank.Account"], marks=pytest.mark.long)])
+@pytest.mark.parametrize("first", [[], ["bank.Account"]])
+@pytest.mark.long
 def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: list[str]) -> None:
     bank, chat = tmp_path / "bank.py", tmp_path / "chat.py"
     write_class(bank, "Account", 1)
@@ -147,6 +148,7 @@ def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: li
 
 
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
+@pytest.mark.long_after(1)
 def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:

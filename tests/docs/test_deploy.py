@@ -88,6 +88,7 @@ def test_stateful_set_is_restarted_scaled_and_repaired_without_a_failed_call(pod
     assert all(ip in pods.run("dns zone -n example.com") for ip in pods.ips.values())
 
 
+@pytest.mark.long
 def test_stateful_set_is_restored_from_a_backup(pods: Pods) -> None:
     names = [f"concoord-{n}" for n in range(3)]
     start_stateful_set(pods, *names)
@@ -104,6 +105,7 @@ def test_stateful_set_is_restored_from_a_backup(pods: Pods) -> None:
     assert pods.run("call getvalue") == "42\n"
 
 
+@pytest.mark.long
 def test_replicas_that_advertise_ip_addresses_all_move_at_once(pods: Pods) -> None:
     joining = f"{REPLICA} -w -a $IP -b {pods.domain}:14000"
     pods.start("a", f"{REPLICA} -w -a $IP")

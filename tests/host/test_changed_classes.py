@@ -98,6 +98,7 @@ def record(name, kind, fields, defaults, *, frozen, slots) -> str:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long_after(1)
 def test_any_record_survives_reordering_slots_and_new_defaults(upgrade, seed: int) -> None:
     generator = random.Random(seed)
     old = new = ""
@@ -152,6 +153,7 @@ def test_cluster_version_1_migrates_as_release_2_0_does(upgrade) -> None:
         "class Item(pydantic.BaseModel):",
     ],
 )
+@pytest.mark.long_after(2)
 def test_renamed_or_required_field_needs_a_migration(upgrade, header: str) -> None:
     old, data = f"{header} name: str; price: int", "[Item(name='tea', price=3)]"
     renamed = f"{header} name: str; cents: int = 0"

@@ -159,6 +159,7 @@ def test_ready_made_class_is_added_without_the_other_sources(site: Classes) -> N
 
 
 @pytest.mark.parametrize("new", ["chat.Channel", "rooms.live.Room", "rooms.live.Channel"])
+@pytest.mark.long_after(1)
 def test_renamed_class_keeps_objects_timers_parked_calls_and_proxies(site: Classes, new) -> None:
     site.host_room()
     module, _, name = new.rpartition(".")
@@ -250,6 +251,7 @@ def test_replica_restarts_with_any_name_of_a_renamed_class(site: Classes) -> Non
 
 
 @pytest.mark.parametrize("first", [COUNTER, "chat.Room"])
+@pytest.mark.long_after(1)
 def test_restore_adds_classes_and_keeps_the_default_class(site: Classes, first: str) -> None:
     for where in (0, 1):
         site.write(where, ROOM, "chat.py")

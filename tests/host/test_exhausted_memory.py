@@ -67,10 +67,8 @@ def durable(size: int) -> Cluster:
     return Cluster(size, hungry.Hungry, durable=True, options=options, timeout=TIMEOUT)
 
 
-@pytest.mark.parametrize(
-    ("size", "kind"),
-    [(3, "kubernetes"), (1, "systemd"), pytest.param(3, "systemd", marks=pytest.mark.long)],
-)
+@pytest.mark.parametrize(("size", "kind"), [(3, "kubernetes"), (1, "systemd"), (3, "systemd")])
+@pytest.mark.long_after(1)
 def test_call_that_kills_whole_replicas_is_skipped(size: int, kind: str) -> None:
     with durable(size) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
         supervisor = Supervisor(cluster, kind)

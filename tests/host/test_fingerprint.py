@@ -205,6 +205,7 @@ def test_cluster_without_python_classes_has_no_rule(cluster: Processes, tmp_path
 
 @pytest.mark.parametrize("name", [NAME, None])
 @pytest.mark.parametrize("is_saved", [True, False])
+@pytest.mark.long_after(1)
 def test_restore_takes_the_rule_from_the_backup_or_from_its_option(
     cluster: Processes, tmp_path: Path, name: str | None, *, is_saved: bool
 ) -> None:

@@ -20,10 +20,6 @@ if TYPE_CHECKING:
 
 # For each library: the code of the module, and an expression that makes an item of the state.
 LIBRARIES = {
-    "pandas": (
-        "import pandas",
-        "pandas.DataFrame({'n': [n, 1], 'at': pandas.Timestamp.now()}).groupby('at').sum()",
-    ),
     "numpy": ("import numpy", "numpy.random.default_rng().random(3) * numpy.arange(n, n + 3)"),
     "pydantic": (
         "import pydantic\nclass Item(pydantic.BaseModel):\n    n: int\n"
@@ -34,6 +30,10 @@ LIBRARIES = {
         "import attrs\n@attrs.frozen\nclass Item:\n    n: int\n"
         "    at: datetime = attrs.Factory(datetime.now)",
         "Item(n)",
+    ),
+    "pandas": (
+        "import pandas",
+        "pandas.DataFrame({'n': [n, 1], 'at': pandas.Timestamp.now()}).groupby('at').sum()",
     ),
     "yaml": ("import yaml", "yaml.safe_load(yaml.safe_dump({'n': n, 'at': datetime.now()}))"),
     "pendulum": ("import pendulum", "pendulum.now().add(days=n).diff(pendulum.now()).end"),
@@ -59,6 +59,7 @@ class Notes:
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.long_after(2)
 def test_class_with_a_library_survives_a_backup_and_a_join(
     library: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     from playwright.sync_api import Locator, Page
 
+pytestmark = pytest.mark.long
+
 CONSOLE_CLASSES = CLASSES / "console"
 
 

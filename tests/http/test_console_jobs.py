@@ -7,6 +7,7 @@ import re
 import time
 from typing import TYPE_CHECKING
 
+import pytest
 from playwright.sync_api import expect
 from support.browser import check_phone, console, gateway, panel, rows, token
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from support.cluster import Cluster
 
 
+@pytest.mark.long
 def test_jobs_are_listed_by_state_have_a_time_line_and_can_be_retried_and_cancelled(
     cluster: Cluster,
 ) -> None:

@@ -250,6 +250,7 @@ def test_other_hosts_are_served_only_with_a_certificate(dev: Dev, tmp_path: Path
             assert len(json.load(reply)["members"]) == 3
 
 
+@pytest.mark.long
 def test_openapi_document_is_valid_and_has_the_types_of_the_class(dev: Dev) -> None:
     document = dev.ask("GET", "openapi.json")
     validate(document)

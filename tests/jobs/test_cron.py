@@ -90,6 +90,7 @@ def changes(zone: ZoneInfo, year: int) -> list[int]:
 
 
 @pytest.mark.parametrize(("name", "year"), ZONES)
+@pytest.mark.long_after(2)
 def test_due_times_around_each_change_of_the_clocks_are_those_of_the_model(name, year):
     zone, rng = ZoneInfo(name), random.Random(name)
     hours = changes(zone, year)
@@ -169,6 +170,7 @@ def test_other_syntax_is_refused_with_advice_before_connecting(cron, message):
         *("10-40/15 5/7 * * *", "59 59 23 31 12 *", "*/7 * 3 1 * *"),
     ],
 )
+@pytest.mark.long_after(3)
 def test_timetable_has_the_times_that_cronsim_lists(cron):
     start, rule = datetime.datetime(2027, 5, 12, tzinfo=datetime.timezone.utc), rule_of(cron)
     expected = itertools.islice(cronsim.CronSim(cron, start), 150)

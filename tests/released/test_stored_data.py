@@ -96,9 +96,8 @@ def test_data_folders_have_every_value_before_and_after_the_version_is_raised(st
     assert not any("snapshot sent" in stored.log(n) for n in range(3))
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
-)
+@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.long_after(1)
 def test_conversion_survives_kills(stored, seed):
     """The replicas are killed as soon as one creates its store, and then at later writes."""
     stored.use_stored_python()
