@@ -369,6 +369,7 @@ fn web_page_can_not_read_metrics_under_its_own_name() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn client_that_uses_its_quota_of_connections_leaves_room_for_others() {
     raise_file_limit();
     let replica = Host::new().start(&[]);
