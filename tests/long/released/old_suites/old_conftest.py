@@ -15,7 +15,9 @@ def pytest_configure() -> None:
 def pytest_collection_finish(session: pytest.Session) -> None:
     if session.config.option.collectonly:
         for item in session.items:
-            _write("alone" if item.get_closest_marker("alone") else "listed", item.nodeid)
+            # The release itself always skips some tests of CPython.
+            if not getattr(item.obj, "__unittest_skip__", False):
+                _write("alone" if item.get_closest_marker("alone") else "listed", item.nodeid)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

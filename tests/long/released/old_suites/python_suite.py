@@ -52,6 +52,8 @@ class PythonSuite:
         if processes > 1 and self._tree.isolated:
             python = shlex.join([*self._tree.isolated, sys.executable])
             options += ["--dist", "loadfile", "--tx", f"{processes}*popen//python={python}"]
+            # Some files of 2.0 unload modules that earlier files need.
+            options.append("--no-loadscope-reorder")
         report, output = self._pytest(self._tree.isolated, *options, *tests)
         # The worst outcome of a test comes last, and so counts.
         return {test: it for it in Outcome for word, test in report if word == it.value}, output
@@ -67,5 +69,6 @@ class PythonSuite:
         """Download the packages of the example, since the tests have no network."""
         if shutil.which("npm", path=self._tree.environment["PATH"]):
             example = self._tree.folder / "examples/typescript"
-            self._tree.output("npm", "install", "--no-audit", "--no-fund", "--prefix", example)
+            options = "--no-audit", "--no-fund", "--no-package-lock"
+            self._tree.output("npm", "install", *options, "--prefix", example)
             shutil.rmtree(example / "node_modules")
