@@ -85,12 +85,12 @@ pub(crate) fn run(
         let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
         let listener = listen(options.port).await?;
         let ports = match options.replica_port {
-            Some(port) => Ports::starting_at(port, &[], "--replica-port")?,
+            Some(port) => Ports::starting_at(port, "--replica-port")?,
             None => Ports::usual("--replica-port")?,
         };
         #[cfg(feature = "etcd")]
         let etcd_ports =
-            options.etcd.map(|it| Ports::starting_at(it, &ports.addresses, "--etcd")).transpose()?;
+            options.etcd.map(|it| Ports::starting_at(it, "--etcd")).transpose()?;
         #[cfg(not(feature = "etcd"))]
         let etcd_ports: Option<Ports> = None;
         let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;
