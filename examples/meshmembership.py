@@ -146,7 +146,7 @@ class MeshMembership:
 
         `BlockingReturn(True)` makes the caller wait. After `wake`, its call returns True.
         """
-        is_timeout = timeout is OMITTED or isinstance(timeout, (Number, str, timedelta))
+        is_timeout = timeout is OMITTED or isinstance(timeout, (Number, timedelta))
         if isinstance(timeout, tuple) or (_concoord_command is None and not is_timeout):
             # Code for release 2.0 passes its command here.
             timeout, _concoord_command = None, timeout

@@ -261,12 +261,13 @@ def test_mesh_takes_a_command_in_each_position_and_forgets_it():
     mesh.add_group("db", 1)
     mesh.add_group("web", 1)
     calls = [SimpleNamespace(client=SimpleNamespace(session=each)) for each in range(2)]
-    calls += [object(), ("client", 1)]
+    calls += [object(), ("client", 1), "command"]
     for wait in (
         lambda: mesh.wait("web", calls[0]),
         lambda: mesh.wait("web", None, calls[1]),
         lambda: mesh.wait("web", _concoord_command=calls[2]),
         lambda: mesh.wait("web", calls[3]),
+        lambda: mesh.wait("web", calls[4]),
     ):
         with pytest.raises(BlockingReturn):
             wait()
