@@ -154,6 +154,17 @@ def test_fault_is_reported_with_file_line_and_remedy(fault, capsys):
     assert expected in remedy
 
 
+@pytest.mark.parametrize(("comment", "code"), [("", 14), ("# concoord: ignore", 0)])
+def test_library_can_silence_what_its_subclasses_inherit(comment, code, tmp_path, monkeypatch):
+    libraries = tmp_path / "site-packages"
+    libraries.mkdir()
+    source = f"import time\nclass Base:\n    def wait(self): time.sleep(1) {comment}"
+    (libraries / f"base{code}.py").write_text(source)
+    monkeypatch.syspath_prepend(libraries)
+    Path("shop.py").write_text(f"from base{code} import Base\nclass Shop(Base): ...")
+    assert main(["shop.Shop"]) == code
+
+
 @pytest.mark.parametrize("methods", HARMLESS)
 def test_harmless_code_has_no_findings(methods, capsys):
     write_shop(methods)

@@ -142,10 +142,15 @@ def _definition(program: Program, name: str) -> ast.AST:
 def _report(program: Program, node: ast.AST, rule: str, problem: str) -> Iterator[Finding]:
     """Yield the finding for a node, unless a comment silences it."""
     module, hosted = program.module_of[node], program.module_of[program.classes[0]]
-    if is_local(hosted) and not is_local(module):
+    if is_local(hosted) and not is_local(module) and not _is_silenced(module, node):
         # Users can't edit a library, so point to the class that inherits the fault.
         problem += f" (inherited from module {module})"
         node, module = program.classes[0], hosted
-    file, line = file_of(module), getattr(node, "lineno", 1)
-    if not signatures.IGNORE.search(linecache.getline(file, line)):
-        yield Finding(os.path.relpath(file), line, rule, problem, REMEDIES[rule])
+    if not _is_silenced(module, node):
+        file, line = os.path.relpath(file_of(module)), getattr(node, "lineno", 1)
+        yield Finding(file, line, rule, problem, REMEDIES[rule])
+
+
+def _is_silenced(module: str, node: ast.AST) -> bool:
+    line = linecache.getline(file_of(module), getattr(node, "lineno", 1))
+    return signatures.IGNORE.search(line) is not None
