@@ -100,7 +100,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     shutil.copy(CLASSES / "tencounter.py", tmp_path / "tencounter.py")
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    sys.modules.pop("tencounter", None)
+    monkeypatch.delitem(sys.modules, "tencounter", raising=False)
     yield tmp_path
     for name in ("tencounter", "tencounterproxy"):
         sys.modules.pop(name, None)

@@ -52,7 +52,7 @@ class PythonSuite:
         if processes > 1 and self._tree.isolated:
             python = shlex.join([*self._tree.isolated, sys.executable])
             options += ["--dist", "loadfile", "--tx", f"{processes}*popen//python={python}"]
-            # Some files of 2.0 unload modules that earlier files need.
+            # Some files unload modules that earlier files need.
             options.append("--no-loadscope-reorder")
         report, output = self._pytest(self._tree.isolated, *options, *tests)
         # The worst outcome of a test comes last, and so counts.
