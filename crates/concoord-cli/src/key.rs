@@ -18,8 +18,8 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::view::Member;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::net::own_address::local_address;
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{Timestamp, Zoned};
 use serde_json::json;
 
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
@@ -229,12 +229,13 @@ fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
             now.checked_add(valid).map(Expiry::At)
         }
         Some(days) => TimeZone::UTC.to_datetime(now).date().checked_add(days).map(Expiry::EndOf),
+        None if text.ends_with(']') => text.parse().map(|it: Zoned| Expiry::At(it.timestamp())),
         None => text.parse(),
     };
     expiry
         .ok()
         .filter(|expiry| !expiry.has_passed(now))
-        .ok_or("write a number of days such as 90d, or a future date such as 2030-06-01 or 2030-06-01T08:00, in UTC")
+        .ok_or("write a duration such as 90d or 12h, or a future date such as 2030-06-01 or 2030-06-01T08:00")
 }
 
 fn revoke(name: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
@@ -374,6 +375,7 @@ mod tests {
             ("0d", "2030-01-01"),
             ("48h", "2030-01-03"),
             ("2w", "2030-01-15"),
+            ("2099-06-01T08:00[+02:00]", "2099-06-01T06:00:00Z"),
             ("1.5d", "2030-01-02T22:00:00Z"),
             ("2099-06-01T08:00:00", "2099-06-01T08:00:00Z"),
         ] {
