@@ -19,7 +19,7 @@ use concoord_protocol::view::Member;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::net::own_address::local_address;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use serde_json::json;
 
 use super::cluster_options::{ClusterOptions, KeyOption, with_address, with_key};
@@ -229,7 +229,9 @@ fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
             now.checked_add(valid).map(Expiry::At)
         }
         Some(days) => TimeZone::UTC.to_datetime(now).date().checked_add(days).map(Expiry::EndOf),
-        None if text.ends_with(']') => text.parse().map(|it: Zoned| Expiry::At(it.timestamp())),
+        None if text.ends_with(']') => {
+            text.parse().map(|it: ZonedDateTime| Expiry::At(it.timestamp()))
+        }
         None => text.parse(),
     };
     expiry
