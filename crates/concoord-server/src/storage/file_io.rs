@@ -247,9 +247,11 @@ pub(super) fn read_segment(path: &Path, buffer: &mut Buffer) -> io::Result<()> {
     let whole = usize::try_from(size).map_err(io::Error::other)?;
     let bytes = buffer.clear(whole.next_multiple_of(BLOCK));
     // In a debug build, `resize` would take most of a replica's start.
-    for start in (0..whole).step_by(BLOCK) {
-        bytes.extend_from_slice(&[0; BLOCK][..BLOCK.min(whole - start)]);
+    let end = bytes.len() + whole;
+    while bytes.len() < end {
+        bytes.extend_from_slice(&[0; BLOCK]);
     }
+    bytes.truncate(end);
     let direct = open_direct(OpenOptions::new().read(true), path);
     let read = direct.and_then(|file| file.read_exact_at(buffer.filled_mut(), 0));
     match read {
