@@ -147,8 +147,8 @@ def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: li
         assert "bank" not in dev.log().partition("restarts in")[2]
 
 
-@pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
-@pytest.mark.long_after(1)
+@pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL, signal.SIGHUP])
+@pytest.mark.long_after(2)
 def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:

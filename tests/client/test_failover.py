@@ -283,7 +283,7 @@ def stable_cluster() -> Iterator[FailingCluster]:
         yield failing_cluster
 
 
-@pytest.mark.parametrize("name", OBJECTS)
+@pytest.mark.parametrize("name", dict.fromkeys(["Lock", "Queue", "Map", *OBJECTS]))
 @pytest.mark.long_after(5)
 def test_replicated_object_returns_the_same_as_a_local_one_while_leaders_die(
     failing_cluster: FailingCluster, name: str
