@@ -2,7 +2,6 @@
 
 import math
 import time
-from collections.abc import Hashable
 from datetime import timedelta
 from numbers import Number
 from typing import Any
@@ -67,7 +66,7 @@ class Group:
         if isinstance(self.waiting, list):
             self.waiting = [each for each in self.waiting if each != command]
             return
-        if not isinstance(command, Hashable):
+        if not _is_hashable(command):
             return
         for number in self.waiting.pop(command, None), self.deadlines.pop(command, None):
             if number is not None:
@@ -159,7 +158,7 @@ class MeshMembership:
                 if seconds != math.inf:
                     timer = concoord.call_later(seconds, "_time_out", _concoord_command)
                     group.deadlines[_concoord_command] = timer
-                if isinstance(group.waiting, list) or not isinstance(_concoord_command, Hashable):
+                if isinstance(group.waiting, list) or not _is_hashable(_concoord_command):
                     group.waiting = [*group.waiting, _concoord_command]
                 else:
                     group.waiting[_concoord_command] = _forget_when_lost(_concoord_command)
@@ -240,6 +239,14 @@ def _forget_when_lost(command: Any) -> int | None:
 def _session(command: Any) -> int | None:
     """Return the session of a command. The stand-in of a unit test may have none."""
     return getattr(getattr(command, "client", None), "session", None)
+
+
+def _is_hashable(command: Any) -> bool:
+    try:
+        hash(command)
+    except TypeError:
+        return False
+    return True
 
 
 def _own(session: int) -> tuple[int, int | None]:
