@@ -229,7 +229,10 @@ fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
             now.checked_add(valid).map(Expiry::At)
         }
         Some(days) => TimeZone::UTC.to_datetime(now).date().checked_add(days).map(Expiry::EndOf),
-        None if text.ends_with(']') => {
+        None if text
+            .split_once('[')
+            .is_some_and(|(time, _zone)| time.contains(['T', 't', ' '])) =>
+        {
             text.parse().map(|it: ZonedDateTime| Expiry::At(it.timestamp()))
         }
         None => text.parse(),
