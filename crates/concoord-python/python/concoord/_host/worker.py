@@ -29,7 +29,7 @@ RANDOM_ADDRESSES = (
 def _restart_deterministic() -> None:
     """Restart this process once, unless its hashes, addresses and locale match all replicas.
 
-    A replica fixes all three, but `--python` may name a script that changes them. The restart
+    A replica sets all three, but `--python` may name a script that changes them. The restart
     also closes the files that the replica has inherited itself. They may contain credentials.
     """
     if STARTED in os.environ:
