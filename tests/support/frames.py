@@ -97,6 +97,22 @@ class CallInfo(NamedTuple):
     name: str = ""
     origin: tuple[str, str, str] = ("web", "host", "program")
     guard: tuple[str, str, int] | None = None
+    may_create: bool = True
+    """False above a quota."""
+
+
+def _returned(value) -> bytes:
+    return varint(0) + text(encode(value))
+
+
+QUERIES = {
+    "query describe": lambda _: varint(0) + _returned(True) + _returned(False),
+    "query names": lambda info: b"\1\1\1" + text(info.of) + text("") + b"\1" + text(info.name) + b"\5",
+    "query state": lambda _: varint(4) + b"\0\0" + _returned(False) + b"\0",
+    "query waits": lambda _: varint(5) + _returned({"parked": 1}) + _returned(False) + b"\0",
+    "query held": lambda _: varint(6) + b"\0",
+}
+"""The encodings of a `Query`, by the names that tests use as methods."""
 
 
 def _context(info: CallInfo) -> bytes:
@@ -121,8 +137,16 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "skipped end of session": varint(11) + b"\1" + varint(info.session),
     }
     kind = varint({"__concoordcreate__": 1, "delete object": 8}.get(method, 0))
-    rest = varint(info.thread) + name + text(method) + text(arguments(*given)) + _context(info)
-    return steps.get(method, kind + call + rest)
+    call += varint(info.thread) + name + text(method)
+    if method == "transaction":
+        parts = [_step(part, info, rest) for part, *rest, info in given[0]]
+        return varint(12) + call + bytes(3) + varint(len(parts)) + b"".join(parts)
+    call += text(arguments(*given)) + _context(info)
+    if method in QUERIES:
+        return varint(9) + call + QUERIES[method](info)
+    if not info.may_create:
+        return varint(10) + call + varint(1) + text(encode(OverflowError("above a quota")))
+    return steps.get(method, kind + call)
 
 
 def _calls(calls, of: str, *, notes: bool = False) -> bytes:
@@ -206,8 +230,8 @@ def export(number: int) -> StateRequest:
     return _state_request(7, number)
 
 
-def save_changes(number: int) -> StateRequest:
-    made = StateRequest(frame(varint(9) + varint(number)))
+def save_changes(number: int, version: int = VERSION) -> StateRequest:
+    made = StateRequest(frame(varint(9) + varint(number) + bytes([version])))
     made.number = number
     return made
 
@@ -216,19 +240,19 @@ def stored(number: int) -> bytes:
     return frame(varint(10) + varint(number))
 
 
-def export_page(number: int, of: str, names: list[str]) -> StateRequest:
+def export_page(number: int, of: str, names: list[str], version: int = VERSION) -> StateRequest:
     page = text(of) + varint(len(names)) + b"".join(map(text, names)) + varint(0)
-    return _state_request(11, number, page)
+    return _state_request(11, number, page + bytes([version]))
 
 
-def migrate_page(page: bytes) -> Restore:
-    made = Restore(frame(varint(12) + varint(1) + varint(0) + varint(0)))
+def migrate_page(page: bytes, version: int = VERSION) -> Restore:
+    made = Restore(frame(varint(12) + varint(1) + varint(0) + varint(0) + bytes([version])))
     made.state = page
     return made
 
 
-FENCED, CANCELLED = 6, 7
-"""The numbers of `Refusal::Fenced` and `Refusal::Cancelled`."""
+NO_SUCH_METHOD, FENCED, CANCELLED = 4, 6, 7
+"""The numbers of these variants of `Refusal`."""
 
 
 class Fenced(NamedTuple):
@@ -323,10 +347,7 @@ class Reader:
             return Refused(kind, b"")
         if kind == FENCED:
             return Fenced(self.text(), self.varint())
-        # In these tests, only the time of the next timer follows. Skip it.
-        refused = Refused(kind, bytes(self.data))
-        self.data = b"\0"
-        return refused
+        return Refused(kind, self.bytes() + (self.bytes() if kind == NO_SUCH_METHOD else b""))
 
     def done(self):
         kind, number = self.varint(), self.varint()
@@ -594,7 +615,7 @@ class WorkerProcess:
     def checkpoint(self, *, is_stored: bool = True):
         """Return the changes of a checkpoint; `None` if it is incomplete, or why it has failed."""
         self.number += 1
-        assert self.ask(save_changes(self.number)) == ("normalized", self.number, None)
+        assert self.ask(save_changes(self.number, self.version)) == ("normalized", self.number, None)
         _, _, changes = self.answer()
         if isinstance(changes, Raised) or self.has_sets:
             return changes if isinstance(changes, Raised) else None
@@ -607,9 +628,9 @@ class WorkerProcess:
     def migrate_from(self, old: WorkerProcess, names=("",)) -> Raised | None:
         """Migrate objects of another worker, as an upgrade does."""
         old.snapshot()
-        page = old.snapshot(lambda number: export_page(number, old.of, list(names)))
+        page = old.snapshot(lambda number: export_page(number, old.of, list(names), old.version))
         assert self.ask(restore(self.store.tables)) == ("restored", None)
-        _, result = self.ask(migrate_page(page))
+        _, result = self.ask(migrate_page(page, self.version))
         if result is None:
             self.snapshot()
         return result

@@ -1,0 +1,300 @@
+"""Classes whose methods run the programs that `support/scenarios.py` writes.
+
+A program is a list of instructions. Each names a function `do_*`, and has its arguments.
+"""
+
+import collections
+import dataclasses
+import datetime
+import decimal
+import enum
+import functools
+import os
+import random
+import time
+import uuid
+
+import pydantic
+
+import concoord
+from concoord.exception import BlockingReturn, RefusedError, UnblockingReturn
+from concoord.threadingobject.dlock import DLock
+
+IS_EDITED = "PUPPETS_EDITED" in os.environ
+"""Stands for the next version of this file."""
+
+MISSING, OPEN = object(), ("open", 1)
+
+
+class Color(enum.Enum):
+    RED, BLUE = 1, 2
+
+
+@dataclasses.dataclass
+class Line:
+    price: decimal.Decimal
+    parts: list
+    if IS_EDITED:
+        luck: float = dataclasses.field(default_factory=random.random)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Point:
+    x: int
+
+
+class Customer(pydantic.BaseModel):
+    name: str
+    parts: list = []
+
+
+class Packed:
+    """Has its own format, and draws a random number when it is loaded."""
+
+    def __init__(self, parts):
+        self.parts, self.luck = parts, None
+
+    def __getstate__(self):
+        return (self.parts,)
+
+    def __setstate__(self, state):
+        self.parts, self.luck = state[0], (random.random(), time.time())
+
+    def __repr__(self):
+        return f"Packed({self.parts}, {self.luck})"
+
+
+VALUES = {
+    "line": lambda n: Line(decimal.Decimal(n) / 4, [Color(1 + n % 2)]),
+    "model": lambda n: Customer(name=str(n)),
+    "moment": lambda _: (datetime.datetime.now(datetime.timezone.utc), uuid.uuid4()),
+    "points": lambda n: {Point(n), Point(8 * n)},
+    "deque": lambda n: collections.deque([n], 3),
+    "groups": lambda n: collections.defaultdict(list, {n: [Point(n)]}),
+    "packed": lambda n: Packed([n]),
+    "wrapped": lambda n: (n, [Packed([n])], bytearray(2)),
+}
+
+
+def fails_later(method):
+    @functools.wraps(method)
+    def run(self, program):
+        raise LookupError(method(self, program))
+
+    return run
+
+
+class Puppet:
+    def __init__(self, program=()):
+        self.items, self.tags, self.values, self.marks = [], set(), {}, (MISSING, OPEN)
+        self.timers, self.waiting, self.hooks, self.lock, self.token = [], [], {}, DLock(), 0
+        self.last = perform(self, program)
+
+    def run(self, program):
+        return perform(self, program)
+
+    def wait(self, program, _concoord_command):
+        return perform(self, program, _concoord_command)
+
+    @concoord.atomic
+    def run_atomic(self, program):
+        return perform(self, program)
+
+    @concoord.atomic
+    def wait_atomic(self, program, _concoord_command):
+        return perform(self, program, _concoord_command)
+
+    @fails_later
+    @concoord.atomic
+    def decorated(self, program):
+        return perform(self, program)
+
+    @concoord.internal
+    def hidden(self, program):
+        return perform(self, program)
+
+    @concoord.readonly
+    def read(self, program):
+        return perform(self, program)
+
+    @concoord.atomic
+    def unsendable(self, program):
+        return collections.OrderedDict(enumerate(perform(self, program)))
+
+    def lazy(self, program):  # concoord: ignore
+        yield program
+
+    def _later(self, method, program):
+        self.last = repr(getattr(self, method)(program))[:300]
+
+    def _hook(self, name, *arguments):
+        self.items.append(f"{name}{arguments}")
+        self._later(*self.hooks.get(name, ("run", [])))
+
+    def __concoord_guards__(self, token):
+        return self.token % 3 != token
+
+    def __concoord_migrate__(self):
+        self.luck = random.random(), time.time(), concoord.log_time()
+        if len(self.items) % 2:
+            do_later(self, None, 0.1, "run", [("draw",)])
+
+
+class Hooked(Puppet):
+    def __concoord_lost__(self, session):
+        self._hook("lost", session)
+
+    def __concoord_cancelled__(self, command):
+        self._hook("cancelled", command)
+
+    def __concoord_removing__(self):
+        self._hook("removing")
+
+    def __concoord_holders__(self):
+        return {1: 5.0} if self.tags else {}
+
+
+class Formatted(Puppet):
+    def __concoord_snapshot__(self):
+        return dict(vars(self))
+
+    def __concoord_restore__(self, attributes):
+        vars(self).update(attributes)
+
+
+class Small:
+    """Many of these make the worker do its work in parts."""
+
+    def __init__(self):
+        self.tags = set()
+
+    def touch(self, seconds=None, session=None):
+        self.tags ^= {8 * random.randrange(9) for _ in range(3)}
+        if seconds is not None:
+            concoord.call_later(seconds, "touch")
+        if session is not None:
+            concoord.call_when_lost(session, "touch")
+        return list(self.tags)
+
+    @concoord.atomic
+    def touch_all(self, count, *arguments):
+        others = (concoord.get(Small, str(name)) for name in range(count))
+        return hash(repr([it.touch(*arguments) for it in others]))
+
+
+def perform(self, program, command=None):
+    return [globals()[f"do_{name}"](self, command, *arguments) for name, *arguments in program]
+
+
+def do_look(self, _):
+    marks = self.marks[0] is MISSING, self.marks[1] is OPEN
+    return repr((self.items, self.tags, self.values, marks, getattr(self, "last", None)))[-2000:]
+
+
+def do_ask(_self, _, function):
+    return repr(getattr(concoord, function)())
+
+
+def do_draw(_self, _):
+    return random.random(), time.time()
+
+
+def do_append(self, _, number):
+    self.items.append(number)
+    return self.items
+
+
+def do_tag(self, _, numbers):
+    self.tags ^= set(numbers)
+    self.marks = MISSING, OPEN
+    return list(self.tags)
+
+
+def do_store(self, _, kind, number):
+    self.values[number % 3] = VALUES[kind](number)
+
+
+def do_edit(self, _, number):
+    for value in self.values.values():
+        getattr(value, "parts", []).append(number)
+
+
+def do_emit(self, _):
+    concoord.emit(self.items[-2:])
+
+
+def do_token(self, _):
+    self.token = concoord.fencing_token()
+    return self.token
+
+
+def do_later(self, _, seconds, method, program):
+    self.timers.append(concoord.call_later(seconds, "_later", method, program))
+    return self.timers[-1]
+
+
+def do_at(self, _, seconds, method, program):
+    self.timers.append(concoord.call_at(time.time() + seconds, "_later", method, program=program))
+
+
+def do_when_lost(self, _, session, method, program):
+    self.timers.append(concoord.call_when_lost(session, "_later", method, program))
+
+
+def do_misspell(_self, _):
+    concoord.call_when_lost(1, "absent")
+
+
+def do_cancel(self, _):
+    return concoord.cancel_later(self.timers.pop()) if self.timers else None
+
+
+def do_hook(self, _, name, method, program):
+    self.hooks[name] = method, program
+
+
+def do_park(self, command):
+    self.waiting.append(command)
+    raise BlockingReturn(len(self.waiting))
+
+
+def do_wake(self, _, which):
+    value = [True, self.items, KeyError(self.items)][which]
+    return concoord.wake(self.waiting.pop(0), value) if self.waiting else None
+
+
+def do_unblock(self, _):
+    waiting, self.waiting = self.waiting, []
+    raise UnblockingReturn(len(waiting), dict.fromkeys(waiting, self.items))
+
+
+def do_lock(self, command, method):
+    return command and getattr(self.lock, method)(command)
+
+
+def do_fail(self, _, is_refusal):
+    raise RefusedError("no") if is_refusal else ValueError(self.items)
+
+
+def do_catch(self, command, program):
+    items = self.items
+    try:
+        return perform(self, program, command)
+    except Exception as error:
+        return type(error).__name__, str(error), items is self.items
+
+
+def do_own(self, _, method, program):
+    return getattr(self, method)(program)
+
+
+def do_other(_self, _, cls, name, method, program):
+    return getattr(concoord.get(globals()[cls], name), method)(program)
+
+
+def do_manage(_self, _, function, cls, name):
+    return getattr(concoord, function)(concoord.get(globals()[cls], name))
+
+
+def do_job(_self, _, name):
+    return concoord.start_job("queue", "task", 1, id=name)
