@@ -179,9 +179,9 @@ impl Journal {
             }
             WorkerAction::Restore(state) => self.restore(StartingState::Block(state)),
             WorkerAction::Open(_) => self.restore(StartingState::Store),
-            WorkerAction::SaveChanges(number) => {
+            WorkerAction::SaveChanges(number, version) => {
                 self.checkpoints.requested = number;
-                self.requests.push(ToWorker::SaveChanges(number));
+                self.requests.push(ToWorker::SaveChanges(number, version));
             }
             WorkerAction::Stored(number) => self.checkpoints.stored = number,
             WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {

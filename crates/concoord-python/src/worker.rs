@@ -232,12 +232,12 @@ impl<'py> Service<'py> {
                 self.use_store(false)?;
                 FromWorker::Restored(Ok(()))
             }
-            ToWorker::SaveChanges(number) => return self.save_changes(number),
+            ToWorker::SaveChanges(number, _) => return self.save_changes(number),
             ToWorker::Stored(number) => {
                 self.records()?.borrow_mut().overlay.stored(number);
                 return Ok(());
             }
-            ToWorker::ExportPage(id, ExportPage { class, names, renamed }) => {
+            ToWorker::ExportPage(id, ExportPage { class, names, renamed, .. }) => {
                 self.use_store(true)?;
                 let result = self.start(id, |host, to, status| {
                     host.call_method1("export_page", (class, names, renamed, to, status))
@@ -245,7 +245,7 @@ impl<'py> Service<'py> {
                 self.report_failure(id, result);
                 return Ok(());
             }
-            ToWorker::MigratePage { id, time_ms, clock_ms } => {
+            ToWorker::MigratePage { id, time_ms, clock_ms, .. } => {
                 self.restore(Some((id.0, time_ms, clock_ms)))?
             }
         };

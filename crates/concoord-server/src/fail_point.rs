@@ -44,7 +44,7 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
         Action::Contacts(_) => "driver::contacts",
         Action::View(_) => "driver::view",
         Action::Worker(WorkerAction::Apply { .. }) => "worker::apply",
-        Action::Worker(WorkerAction::Snapshot(_) | WorkerAction::SaveChanges(_)) => {
+        Action::Worker(WorkerAction::Snapshot(_) | WorkerAction::SaveChanges(..)) => {
             "worker::snapshot"
         }
         Action::Worker(WorkerAction::Restore(_) | WorkerAction::Open(_)) => "worker::restore",

@@ -119,7 +119,7 @@ impl Fake {
     }
 
     fn serve(&mut self, asked: ToWorker, pipes: &mut VecDeque<File>, to: &mut BytesMut) {
-        if let ToWorker::SaveChanges(number) = asked {
+        if let ToWorker::SaveChanges(number, _) = asked {
             if self.scratch.join(DIES_OF_CHECKPOINT).exists() {
                 process::exit(7)
             }
@@ -192,7 +192,7 @@ impl Fake {
                     (total.map_or(0, u64::from_le_bytes), total.is_some());
                 FromWorker::Restored(Ok(()))
             }
-            ToWorker::SaveChanges(number) => {
+            ToWorker::SaveChanges(number, _) => {
                 write_state(SnapshotId::Core(number), &self.changes().encode(), pipes)
             }
             ToWorker::Stored(_) => unreachable!("it has no answer"),

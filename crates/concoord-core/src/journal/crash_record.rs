@@ -207,7 +207,7 @@ impl CrashRecord {
             | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
             | WorkerAction::Open(_)
-            | WorkerAction::SaveChanges(_)
+            | WorkerAction::SaveChanges(..)
             | WorkerAction::Stored(_)
             | WorkerAction::Restore(_)
             | WorkerAction::Code(_) => {}

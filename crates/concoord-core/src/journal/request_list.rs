@@ -224,13 +224,13 @@ impl RequestList {
     /// Returns the numbers of the checkpoints that the worker has received.
     pub(super) fn sent_checkpoints(&self) -> impl Iterator<Item = u64> {
         self.all.iter().take(self.sent).filter_map(|request| {
-            if let ToWorker::SaveChanges(number) = request { Some(*number) } else { None }
+            if let ToWorker::SaveChanges(number, _) = request { Some(*number) } else { None }
         })
     }
 
     /// Whether there is a checkpoint with that number.
     pub(super) fn has_checkpoint(&self, number: u64) -> bool {
-        self.all.contains(&ToWorker::SaveChanges(number))
+        self.all.iter().any(|it| matches!(it, ToWorker::SaveChanges(own, _) if *own == number))
     }
 
     /// Returns the last call before the request for that state.
@@ -247,7 +247,7 @@ impl RequestList {
 
 /// Returns the id of a request for a state.
 pub(super) fn state_id(request: &ToWorker) -> Option<SnapshotId> {
-    if let ToWorker::SaveChanges(number) = request {
+    if let ToWorker::SaveChanges(number, _) = request {
         return Some(SnapshotId::Core(*number));
     }
     if let ToWorker::Checkpoint(id, _) = request { Some(*id) } else { snapshot_id(request) }
@@ -279,7 +279,7 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::Checkpoint(..)
         | ToWorker::Migrate { .. }
         | ToWorker::Open
-        | ToWorker::SaveChanges(_)
+        | ToWorker::SaveChanges(..)
         | ToWorker::Stored(_)
         | ToWorker::ExportPage(..)
         | ToWorker::MigratePage { .. }

@@ -19,7 +19,7 @@ pub struct SavedState {
 impl Journal {
     /// Returns the number of the checkpoint whose changes have that id, if they are such.
     pub fn checkpoint_of(&self, id: SnapshotId) -> Option<u64> {
-        let ToWorker::SaveChanges(number) = self.requests.sent_state_request(id)? else {
+        let ToWorker::SaveChanges(number, _) = self.requests.sent_state_request(id)? else {
             return None;
         };
         Some(*number)

@@ -65,7 +65,7 @@ impl Journal {
         if let Some(id) = state_id(request) {
             let request = request.clone();
             self.requests.mark_next_sent();
-            if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(_)) {
+            if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(..)) {
                 self.progress.expect(Awaited::Checkpointed(id), now);
             }
             return NextMessage::SaveState(request, id);

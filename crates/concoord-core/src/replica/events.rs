@@ -303,7 +303,7 @@ pub enum WorkerAction {
     /// except reads, and [`Event::Restored`] follows.
     Open(Tables),
     /// [`Event::Changes`] follows.
-    SaveChanges(u64),
+    SaveChanges(u64, Version),
     Stored(u64),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.

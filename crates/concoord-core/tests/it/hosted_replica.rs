@@ -144,7 +144,9 @@ impl Harness {
                 Action::Disconnect(connection) => self.disconnected.push(connection),
                 Action::Drain(connection) => self.drains.push(connection),
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
-                Action::Worker(WorkerAction::SaveChanges(number)) => self.open_changes.push(number),
+                Action::Worker(WorkerAction::SaveChanges(number, _)) => {
+                    self.open_changes.push(number)
+                }
                 Action::Worker(WorkerAction::Snapshot(id)) => self.snapshots.push(id),
                 Action::Worker(WorkerAction::Checkpoint(id, _)) => {
                     self.checkpoints.push(id);

@@ -110,7 +110,7 @@ pub enum ToWorker {
     /// Create the checkpoint with this number: write the records that have changed since the last
     /// complete one to the pipe whose descriptor comes with this. The answers are those of
     /// [`ToWorker::Checkpoint`].
-    SaveChanges(u64),
+    SaveChanges(u64, Version),
     /// The store has the checkpoints up to this number. Nothing follows.
     Stored(u64),
     /// As [`ToWorker::Export`], for the last records of some objects.
@@ -124,6 +124,8 @@ pub enum ToWorker {
         time_ms: u64,
         /// The log time.
         clock_ms: u64,
+        /// The cluster version.
+        version: Version,
     },
 }
 
@@ -139,6 +141,8 @@ pub struct ExportPage {
     pub names: Vec<String>,
     /// See [`ClassChanges::renamed`](crate::code::ClassChanges::renamed).
     pub renamed: BTreeMap<String, String>,
+    /// The cluster version.
+    pub version: Version,
 }
 
 /// A step or a read for the worker.

@@ -14,6 +14,7 @@ use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::replica::{Hosting, Replica};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::version::Version;
 use concoord_store::Tables;
 use tokio::task::spawn_blocking;
 
@@ -140,11 +141,18 @@ pub(crate) async fn migrate_backup(
     let migration = snapshot.replace_code(&object.class, Arc::new(code))?;
     snapshot.content = match std::mem::take(&mut snapshot.content) {
         Content::Tables(view) => {
-            let tables = view.tables().clone();
+            let (tables, version) = (view.tables().clone(), snapshot.version());
             // A view would keep the store from reusing space.
             drop(view);
-            let tables =
-                migrate_tables((store, tables), &saved, &migration, fields, &object.worker).await?;
+            let tables = migrate_tables(
+                (store, tables),
+                &saved,
+                &migration,
+                version,
+                fields,
+                &object.worker,
+            )
+            .await?;
             Content::Tables(store.store.view(tables).map_err(RestoreError::Store)?)
         }
         content @ (Content::Nothing | Content::Block(_)) => {
@@ -165,6 +173,7 @@ async fn migrate_tables(
     (store, mut tables): (&SharedStore, Tables),
     saved: &Arc<Code>,
     migration: &Migration,
+    version: Version,
     fields: FieldMatching,
     spec: &WorkerSpec,
 ) -> Result<Tables, BackupError> {
@@ -191,7 +200,8 @@ async fn migrate_tables(
             Some((Rc::new(Worker::adopt(spec.clone(), process, "", Inbox::default())), classes));
     }
     let mut migrator =
-        Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration).await?;
+        Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration, version)
+            .await?;
     migrator.migrate_all().await?;
     tables.extend(migrator.finish().tables.keep(&migration.code.classes()));
     Ok(tables)

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use concoord_protocol::code::{Migration, UpgradeError};
 use concoord_protocol::message::{ExportPage, OBJECT_KEY};
+use concoord_protocol::version::Version;
 use concoord_store::{Follower, Store, StoreError, Table, Tables};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -31,6 +32,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// A migration in progress.
 pub(crate) struct Migrator {
     migration: Migration,
+    version: Version,
     new: MigratedProcess,
     classes: Vec<MigratedClass>,
 }
@@ -51,6 +53,7 @@ impl Migrator {
         (store, mut tables): (SharedStore, Tables),
         exporter: Option<(Rc<Worker>, Vec<String>)>,
         migration: &Migration,
+        version: Version,
     ) -> Result<Self, LoadError> {
         let mut classes = Vec::new();
         if let Some((exporter, names)) = exporter {
@@ -63,7 +66,7 @@ impl Migrator {
         // The other classes keep their tables. Those of removed ones tell which calls are parked.
         let tables = WorkerTables::new(store, tables);
         let new = MigratedProcess::open(spec, Arc::clone(&migration.code), tables).await?;
-        Ok(Self { migration: migration.clone(), new, classes })
+        Ok(Self { migration: migration.clone(), version, new, classes })
     }
 
     /// Migrates all objects once.
@@ -79,7 +82,7 @@ impl Migrator {
                     .into_iter()
                     .map(|it| it.0)
                     .collect();
-                migrate_page(&mut self.new, class, &keys, &self.migration).await?;
+                migrate_page(&mut self.new, class, &keys, &self.migration, self.version).await?;
                 let Some(last) = keys.last() else { break };
                 start = [last, &[0][..]].concat();
             }
@@ -103,7 +106,7 @@ impl Migrator {
                 };
                 let (page, rest) = with_store(&self.new.tables.store(), split).await?;
                 keys.extend(rest);
-                migrate_page(&mut self.new, class, &page, &self.migration).await?;
+                migrate_page(&mut self.new, class, &page, &self.migration, self.version).await?;
             }
         }
         Ok(count)
@@ -132,14 +135,20 @@ async fn migrate_page(
     class: &MigratedClass,
     keys: &[Bytes],
     migration: &Migration,
+    version: Version,
 ) -> Result<(), LoadError> {
     let names = keys.iter().filter_map(|key| key.strip_prefix(OBJECT_KEY));
     let names = names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let renamed = migration.changes.renamed.clone();
-    let exported =
-        class.exporter.export(Some(ExportPage { class: class.name.clone(), names, renamed }));
+    let exported = class.exporter.export(Some(ExportPage {
+        class: class.name.clone(),
+        names,
+        renamed,
+        version,
+    }));
     // A page that takes so long would not fit into the pause either.
-    let migrated = timeout(migration.timeout, new.migrate_page(migration, exported.await?)).await;
+    let migrated =
+        timeout(migration.timeout, new.migrate_page(migration, version, exported.await?)).await;
     let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
     let changes = migrated.map_err(late)??;
     let drafts = changes.0.keys().map(|name| (name.clone(), new.tables.of(name))).collect();

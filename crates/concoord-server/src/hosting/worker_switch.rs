@@ -98,7 +98,7 @@ impl WorkerSwitch {
             | WorkerAction::Read { .. }
             | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
-            | WorkerAction::SaveChanges(_)
+            | WorkerAction::SaveChanges(..)
             | WorkerAction::Skip(_)
             | WorkerAction::Code(_) => self.waiting.push_back(action),
         }

@@ -17,6 +17,9 @@ fn sent(journal: &mut Journal) -> Vec<String> {
             NextMessage::SaveState(request, _) => request,
             NextMessage::RestoreState(_) => ToWorker::Restore,
         };
+        if let ToWorker::SaveChanges(number, _) = request {
+            return Some(format!("save {number}"));
+        }
         let call = calls_of(&request).first();
         Some(call.map_or_else(|| format!("{request:?}"), |call| format!("call {}", call.number)))
     };
@@ -55,10 +58,10 @@ fn failed() -> SavedChanges {
 /// Returns a journal whose worker has run call 1, and has yet to answer checkpoint 2 and call 3.
 fn at_checkpoint() -> Journal {
     let mut journal = Journal::new(MINUTE, MINUTE);
-    for action in [apply(1), WorkerAction::SaveChanges(2), apply(3)] {
+    for action in [apply(1), WorkerAction::SaveChanges(2, Version::V2), apply(3)] {
         journal.add(action);
     }
-    assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3"]);
+    assert_eq!(sent(&mut journal), ["call 1", "save 2", "call 3"]);
     answer(&mut journal, done(1));
     journal
 }
@@ -68,7 +71,7 @@ fn new_worker_waits_until_the_last_checkpoint_is_stored_and_repeats_only_later_s
     let mut journal = at_checkpoint();
     assert!(end(&mut journal, 2, complete(&[])).is_some());
     answer(&mut journal, done(3));
-    journal.add(WorkerAction::SaveChanges(4));
+    journal.add(WorkerAction::SaveChanges(4, Version::V2));
     journal.add(apply(5));
     sent(&mut journal);
     assert!(end(&mut journal, 4, complete(&[])).is_some());
@@ -105,9 +108,9 @@ fn failed_checkpoint_that_succeeds_when_it_is_repeated_loses_no_change() {
         assert!(journal.checkpoints().needs_another(2));
         answer(&mut journal, done(3));
         journal.worker_ended();
-        journal.add(WorkerAction::SaveChanges(4));
+        journal.add(WorkerAction::SaveChanges(4, Version::V2));
         assert!(!journal.checkpoints().needs_another(2));
-        assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3", "SaveChanges(4)"]);
+        assert_eq!(sent(&mut journal), ["call 1", "save 2", "call 3", "save 4"]);
         answer(&mut journal, done(1));
         let repeated = end(&mut journal, 2, complete(&[("a", "old"), ("b", "old")]));
         assert!(repeated.is_none(), "the core has given it up");
@@ -128,7 +131,7 @@ fn checkpoint_that_only_a_later_worker_has_completed_is_no_start_for_the_next_on
     answer(&mut journal, done(3));
     for _ in 0..2 {
         journal.worker_ended();
-        assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3"]);
+        assert_eq!(sent(&mut journal), ["call 1", "save 2", "call 3"]);
         answer(&mut journal, done(1));
         end(&mut journal, 2, complete(&[("a", "old")]));
         answer(&mut journal, done(3));
@@ -139,7 +142,7 @@ fn checkpoint_that_only_a_later_worker_has_completed_is_no_start_for_the_next_on
 fn checkpoint_at_which_two_workers_crash_stops_calls_until_it_is_skipped() {
     let mut journal = at_checkpoint();
     assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
-    assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)"]);
+    assert_eq!(sent(&mut journal), ["call 1", "save 2"]);
     answer(&mut journal, done(1));
     assert!(matches!(journal.worker_ended(), Some(Event::CheckpointCrashed(2))));
     assert_eq!(send(&mut journal), 0);
@@ -157,7 +160,7 @@ fn checkpoint_at_which_two_workers_crash_stops_calls_until_it_is_skipped() {
 fn call_that_crashes_workers_is_not_blamed_on_the_checkpoint_or_the_restore_before_it() {
     let checkpointed = FromWorker::Checkpointed(SnapshotId::Core(1), Ok(()));
     for (work, ended) in [
-        (WorkerAction::SaveChanges(1), checkpointed),
+        (WorkerAction::SaveChanges(1, Version::V2), checkpointed),
         (WorkerAction::Open(Tables::new()), FromWorker::Restored(Ok(()))),
     ] {
         let mut journal = Journal::new(MINUTE, MINUTE);
@@ -179,7 +182,7 @@ fn crashes_at_a_checkpoint_are_counted_although_an_earlier_one_is_repeated() {
     let mut journal = at_checkpoint();
     end(&mut journal, 2, failed());
     answer(&mut journal, done(3));
-    journal.add(WorkerAction::SaveChanges(4));
+    journal.add(WorkerAction::SaveChanges(4, Version::V2));
     sent(&mut journal);
     assert!(journal.worker_ended().is_none());
     sent(&mut journal);
@@ -196,16 +199,21 @@ fn checkpoint_with_a_call_that_must_be_skipped_is_not_used() {
     // The answer was on its way.
     assert!(end(&mut journal, 2, complete(&[("a", "wrong")])).is_none());
     journal.worker_ended();
-    assert_eq!(sent(&mut journal), ["call 1", "SaveChanges(2)", "call 3"]);
+    assert_eq!(sent(&mut journal), ["call 1", "save 2", "call 3"]);
 }
 
 #[test]
 fn export_that_a_checkpoint_overtakes_is_still_delivered() {
     for crashes in [false, true] {
         let mut journal = Journal::new(MINUTE, MINUTE);
-        let page = ExportPage { class: "class".into(), names: Vec::new(), renamed: [].into() };
+        let page = ExportPage {
+            class: "class".into(),
+            names: Vec::new(),
+            renamed: [].into(),
+            version: Version::V2,
+        };
         journal.export(Some(page));
-        journal.add(WorkerAction::SaveChanges(1));
+        journal.add(WorkerAction::SaveChanges(1, Version::V2));
         let export = sent(&mut journal).remove(0);
         end(&mut journal, 1, complete(&[]));
         if crashes {

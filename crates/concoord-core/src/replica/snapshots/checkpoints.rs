@@ -175,7 +175,8 @@ impl Checkpoints {
         self.open.push_back(Open { number, index, term, state, changes, has_worker });
         if has_worker {
             self.has_asked_worker = true;
-            parts.actions.push(Action::Worker(WorkerAction::SaveChanges(number)));
+            let save = WorkerAction::SaveChanges(number, parts.view().version);
+            parts.actions.push(Action::Worker(save));
         }
     }
 

@@ -114,7 +114,7 @@ impl Cluster {
                 Event::Restored(Ok(()))
             }
             WorkerAction::Open(tables) => self.open_counter(node, tables),
-            WorkerAction::SaveChanges(number) => self.save_changes(node, number),
+            WorkerAction::SaveChanges(number, _) => self.save_changes(node, number),
             // This worker keeps no records in memory.
             WorkerAction::Stored(_) => return self.work(node),
             WorkerAction::Code(action) => self.change_code(node, action),

@@ -63,7 +63,7 @@ impl WorkerProcess {
     }
 
     fn is_at_checkpoint(&self) -> bool {
-        matches!(self.requests.front(), Some(ToWorker::SaveChanges(_) | ToWorker::Checkpoint(..)))
+        matches!(self.requests.front(), Some(ToWorker::SaveChanges(..) | ToWorker::Checkpoint(..)))
     }
 }
 
@@ -138,7 +138,7 @@ impl World {
                 Some(FromWorker::Restored(Ok(())))
             }
             ToWorker::Open => self.open_objects(node).then_some(FromWorker::Restored(Ok(()))),
-            ToWorker::SaveChanges(number) => {
+            ToWorker::SaveChanges(number, _) => {
                 self.read_answers(node);
                 if self.crash_at_checkpoints.contains(&node) {
                     return ControlFlow::Break(());

@@ -65,10 +65,12 @@ impl MigratedProcess {
     pub(crate) async fn migrate_page(
         &mut self,
         &Migration { id, time_ms, clock_ms, .. }: &Migration,
+        version: Version,
         page: Bytes,
     ) -> Result<NamedChanges, LoadError> {
-        let migrate = ToWorker::MigratePage { id, time_ms, clock_ms };
-        let changes = self.process.convert(page, migrate, ToWorker::SaveChanges(0)).await?;
+        let migrate = ToWorker::MigratePage { id, time_ms, clock_ms, version };
+        let changes =
+            self.process.convert(page, migrate, ToWorker::SaveChanges(0, version)).await?;
         decode_changes(changes).await.map_err(LoadError)
     }
 

@@ -65,7 +65,7 @@ impl Attempt {
             let result = if version < Version::V2 {
                 self.migrate_block().await
             } else {
-                self.migrate_tables().await
+                self.migrate_tables(version).await
             };
             let reason = match result {
                 Ok(migrated) => {
@@ -83,7 +83,7 @@ impl Attempt {
         }
     }
 
-    async fn migrate_tables(&self) -> Result<Successor, LoadError> {
+    async fn migrate_tables(&self, version: Version) -> Result<Successor, LoadError> {
         let Self { spec, store, worker, migration, progress, .. } = self;
         self.await_checkpoint(self.first_checkpoint).await?;
         let mut migrator = None;
@@ -97,7 +97,8 @@ impl Attempt {
                 (Rc::clone(old), migration.changes.migrated_classes(old.code(), &migration.code))
             });
             let started =
-                Migrator::start(spec, (store.clone(), tables), exporter, migration).await?;
+                Migrator::start(spec, (store.clone(), tables), exporter, migration, version)
+                    .await?;
             let migrator = migrator.insert(started);
             migrator.migrate_all().await?;
             // If objects change faster than they migrate, the pause must take the rest.

@@ -340,7 +340,7 @@ fn new_worker_reads_the_checkpoint_from_the_store() {
     hosted(|mut hosted| async move {
         hosted.apply(&["add", "add"]);
         assert_eq!(hosted.done(2).await, [(1, Ok(1)), (2, Ok(2))]);
-        hosted.worker.request(WorkerAction::SaveChanges(3));
+        hosted.worker.request(WorkerAction::SaveChanges(3, Version::V2));
         store_checkpoint(&mut hosted, 3).await;
         hosted.apply(&["add", "die_once", "intact"]);
         let all = BALLAST_RECORDS.try_into().expect("it is small");
@@ -357,14 +357,14 @@ fn checkpoint_after_one_that_crashed_the_workers_has_all_changes() {
         let mut hosted = Hosted::load(scratch.path()).await;
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
-        hosted.worker.request(WorkerAction::SaveChanges(2));
+        hosted.worker.request(WorkerAction::SaveChanges(2, Version::V2));
         assert!(matches!(hosted.event().await, Event::CheckpointCrashed(2)));
         hosted.worker.request(WorkerAction::Skip(2));
         assert!(matches!(hosted.event().await, Event::Changes(2, SavedChanges::Failed(_))));
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
         std::fs::remove_file(&deadly).expect("it exists");
-        hosted.worker.request(WorkerAction::SaveChanges(3));
+        hosted.worker.request(WorkerAction::SaveChanges(3, Version::V2));
         store_checkpoint(&mut hosted, 3).await;
         hosted.apply(&["die_once"]);
         assert_eq!(hosted.done(1).await, [(3, Ok(102))]);
