@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.paths import ROOT
 
-from concoord._host.load import load_class
+from concoord._host.code.load import load_class
 from concoord._tools.check import check, main
 
 EXAMPLES = ROOT / "examples"

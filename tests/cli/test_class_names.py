@@ -9,8 +9,8 @@ import sys
 import pytest
 from support.dev import CONCOORD
 
-from concoord._host.class_names import classes_named
-from concoord._host.load import LoadError, load_class
+from concoord._host.code.class_names import classes_named
+from concoord._host.code.load import LoadError, load_class
 from concoord.testing import Cluster
 
 SHOP = "class Shop:\n    class Inner: ...\n"

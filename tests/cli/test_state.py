@@ -25,7 +25,7 @@ from support.waiting import until
 from test_finding_objects import run, token
 
 import concoord
-from concoord._host import state_tree
+from concoord._host.state import state_tree
 from concoord.proxy import Counter, LockingQueue, Map, PriorityQueue
 from concoord.testing import Cluster
 

@@ -15,7 +15,7 @@ from support.frames import WorkerProcess
 from test_stored_objects import call, continued, look
 
 import concoord
-from concoord._host.inspection import HELD_MAX
+from concoord._host.state.inspection import HELD_MAX
 from concoord.aio.schedule import Schedule as AwaitedSchedule
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster

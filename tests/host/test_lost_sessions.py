@@ -9,7 +9,7 @@ import pytest
 from support.frames import CallInfo, Parked, Woken, WorkerProcess
 from support.paths import CLASSES, ROOT
 
-from concoord._host.records import SESSION, SESSION_KEY
+from concoord._host.state.records import SESSION, SESSION_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

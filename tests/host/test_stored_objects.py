@@ -20,7 +20,7 @@ from support import frames
 from support.frames import CallInfo, Parked, Raised, Woken, WorkerProcess
 
 from concoord._host import waits
-from concoord._host.classes import Classes, HostedClass
+from concoord._host.code.classes import Classes, HostedClass
 from concoord._host.objects import Objects
 
 ACCOUNT, HOOKED = "stored.Account", "stored.Hooked"

@@ -24,7 +24,7 @@ KEEP_SESSIONS = ("--session-timeout", "600")
 # workers claim to be that version, so that the data folders are tested there, too.
 CLAIM_VERSION = """
 import collections, sys, types
-from concoord._host import fingerprint
+from concoord._host.code import fingerprint
 version = collections.namedtuple("Version", "major minor")(*{})
 fingerprint.sys = types.SimpleNamespace(**{{**vars(sys), "version_info": version}})
 """

@@ -13,7 +13,7 @@ import pytest
 
 import concoord
 from concoord._host import waits
-from concoord._host.other_objects import Reference
+from concoord._host.runtime.functions import Reference
 
 QUEUE = "queue collections OrderedDict"
 

@@ -107,7 +107,9 @@ def _returned(value) -> bytes:
 
 QUERIES = {
     "query describe": lambda _: varint(0) + _returned(True) + _returned(False),
-    "query names": lambda info: b"\1\1\1" + text(info.of) + text("") + b"\1" + text(info.name) + b"\5",
+    "query names": lambda info: (
+        b"\1\1\1" + text(info.of) + text("") + b"\1" + text(info.name) + b"\5"
+    ),
     "query state": lambda _: varint(4) + b"\0\0" + _returned(False) + b"\0",
     "query waits": lambda _: varint(5) + _returned({"parked": 1}) + _returned(False) + b"\0",
     "query held": lambda _: varint(6) + b"\0",
@@ -615,7 +617,11 @@ class WorkerProcess:
     def checkpoint(self, *, is_stored: bool = True):
         """Return the changes of a checkpoint; `None` if it is incomplete, or why it has failed."""
         self.number += 1
-        assert self.ask(save_changes(self.number, self.version)) == ("normalized", self.number, None)
+        assert self.ask(save_changes(self.number, self.version)) == (
+            "normalized",
+            self.number,
+            None,
+        )
         _, _, changes = self.answer()
         if isinstance(changes, Raised) or self.has_sets:
             return changes if isinstance(changes, Raised) else None

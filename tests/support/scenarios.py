@@ -133,7 +133,9 @@ class Author:
         return method, CallInfo(self.sessions.pop(self.rng.randrange(3)))
 
     def query(self):
-        return self.rng.choice(list(frames.QUERIES) if self.version > 1 else ["query state"]), self.info()
+        return self.rng.choice(
+            list(frames.QUERIES) if self.version > 1 else ["query state"]
+        ), self.info()
 
     def step(self):
         rng, new = self.rng, self.version > 1
@@ -144,7 +146,8 @@ class Author:
             *(3, self.end_session),
             *(3, lambda: ("__concoordcancel__", CallInfo(*rng.choice(self.parked[-3:])))),
             *(6, lambda: (rng.choice(idle), CallInfo())),
-            *(2, lambda: ("delete object" if new else "__concoordremove__", self.info())),
+            *(1, lambda: ("__concoordremove__", self.info(name="a"))),
+            *(2 * new, lambda: ("delete object", self.info())),
             *(8 * new, self.transaction),
             *(12 * new, self.job_call),
             *(2 * new, self.query),
@@ -268,7 +271,9 @@ class Scenario:
         for changes, _ in self.unstored:
             store.write(changes)
         for name, table in sorted(store.tables.items()):
-            self.transcript += [(name, key, it[0], Record(it[1])) for key, it in sorted(table.items())]
+            self.transcript += [
+                (name, key, it[0], Record(it[1])) for key, it in sorted(table.items())
+            ]
         if is_stored:
             self.store()
         return store.tables
@@ -314,7 +319,7 @@ class Record(bytes):
 
 
 def shown(value, seen=None):
-    """Take a value apart. The result shows the order of sets, and which mutable parts are shared."""
+    """Take a value apart. The result shows the order of sets, and which parts are shared."""
     seen = {} if seen is None else seen
     if value is None or callable(value) or type(value) in {str, bytes, int, float, bool}:
         return value
@@ -337,7 +342,7 @@ def first_difference(one, other, seeds, first, last=None):
     for seed in seeds:
         scenarios = Scenario(one, seed, 0), Scenario(other, seed, 1)
         transcripts = [scenario.run(first, last or first) for scenario in scenarios]
-        for ours, theirs in zip(*(it + [("end",)] for it in transcripts), strict=False):
+        for ours, theirs in zip(*([*it, "end"] for it in transcripts), strict=False):
             if ours != theirs:
                 return f"seed {seed}:\n{ours}\n{theirs}"
     return None

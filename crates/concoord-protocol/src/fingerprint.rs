@@ -1,7 +1,7 @@
 //! The fingerprint of the code of hosted Python objects. It must match on all replicas, since
 //! other code may return other results.
 //!
-//! The worker creates it after it has imported the classes (`concoord/_host/fingerprint.py`). It
+//! The worker creates it after it has imported the classes (`concoord/_host/code/fingerprint.py`). It
 //! lists Python's minor version, a digest of each local file that the import loaded, and the
 //! version of each installed package. File names are relative, so replicas may keep the same code
 //! in different folders. A replica uses a worker only if its fingerprint matches that in the

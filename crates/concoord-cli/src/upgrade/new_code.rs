@@ -88,7 +88,7 @@ pub(crate) fn local_code(spec: &WorkerSpec) -> Result<(Code, Vec<String>), Failu
         .map_err(|error| Failure::new(Exit::Object, error))
 }
 
-/// Recognizes the errors of `load_class` in `concoord/_host/load.py`.
+/// Recognizes the errors of `load_class` in `concoord/_host/code/load.py`.
 fn missing(class: &str, error: &str) -> Option<Missing> {
     let (module, name) = class.rsplit_once('.')?;
     if error.starts_with("no module named") && error.contains(&format!("' for {class}: ")) {

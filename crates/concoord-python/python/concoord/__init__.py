@@ -34,9 +34,9 @@ from concoord._client.session import Session
 from concoord._client.transaction import Transaction
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
 from concoord._duration import Duration
-from concoord._host.callers import Caller
 from concoord._host.object_waits import call_at
-from concoord._host.other_objects import (
+from concoord._host.runtime.callers import Caller
+from concoord._host.runtime.functions import (
     atomic,
     call_when_lost,
     caller,

@@ -1,7 +1,7 @@
-"""The names that private modules had in release 2.0.
+"""The names that private modules had in earlier releases.
 
 Pickles and serialized values name the module of each class and function that they contain. Such
-data of 2.0 must load, and 2.0 must load what this release writes. So the old names can still be
+data must load here, and in the older release of a mixed cluster. So the old names can still be
 imported, and the classes and functions that may be part of data still call themselves by them.
 """
 
@@ -14,7 +14,9 @@ from types import FunctionType, ModuleType
 
 MOVED = {
     "concoord._aio": "concoord._client.aio",
-    "concoord._determinism": "concoord._host.determinism",
+    "concoord._determinism": "concoord._host.runtime.determinism",
+    "concoord._host.format1": "concoord._host.legacy.format1",
+    "concoord._host.other_objects": "concoord._host.runtime.functions",
     "concoord._later": "concoord._client.later",
     "concoord._lock_proxy": "concoord._client.lock_proxy",
     "concoord._proxy": "concoord._client.proxy",

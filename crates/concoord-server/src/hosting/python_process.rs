@@ -1,5 +1,5 @@
 //! Starts Python without the credentials of this process, and without the current folder in its
-//! module path. `concoord._host.load` adds that folder at the end when it imports a class.
+//! module path. `concoord._host.code.load` adds that folder at the end when it imports a class.
 
 use std::env;
 use std::ffi::{OsStr, OsString};

@@ -24,16 +24,16 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from concoord._concoord import Notes, encode, running_caller
-from concoord._host import other_objects
 from concoord._host import version as _version
 from concoord._host import waits as _waits
-from concoord._host.callers import Caller
-from concoord._host.classes import REMOVING_HOOK
-from concoord._host.copies import copy, detached
+from concoord._host.code.classes import REMOVING_HOOK
 from concoord._host.fencing_host import FencingHost
 from concoord._host.host import removed_error
-from concoord._host.saved_object import SavedObject
-from concoord._host.state import describe
+from concoord._host.runtime import functions as other_objects
+from concoord._host.runtime.callers import Caller
+from concoord._host.runtime.copies import copy, detached
+from concoord._host.state.serializer import describe
+from concoord._host.state.undo import SavedObject
 from concoord._interface import ATOMIC, INIT
 from concoord._models.effort import call_budget
 from concoord.exception import BlockingReturn, QuotaError, TooLargeError, UnblockingReturn
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from concoord._concoord import Records
-    from concoord._host.classes import Classes
+    from concoord._host.code.classes import Classes
     from concoord._host.host import Step
-    from concoord._host.other_objects import Reference
+    from concoord._host.runtime.functions import Reference
     from concoord._host.waits import Key
 
 T = TypeVar("T")

@@ -6,14 +6,14 @@ import heapq
 import itertools
 from typing import TYPE_CHECKING
 
-from concoord._host.records import DUE, DUE_KEY
+from concoord._host.state.records import DUE, DUE_KEY
 from concoord._host.waits import WALL_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from concoord._host.objects import Objects
-    from concoord._host.records import Loaded
+    from concoord._host.state.records import Loaded
     from concoord._host.waits import Key
 
 FIRST_WALL_KEY = DUE_KEY.pack(DUE, WALL_CLOCK)

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
 from concoord._concoord import Notes
-from concoord._host import determinism, inspection
 from concoord._host import version as _version
 from concoord._host import waits as _waits
-from concoord._host.classes import CANCELLED_HOOK
+from concoord._host.code.classes import CANCELLED_HOOK
 from concoord._host.emitted import Outbox
+from concoord._host.runtime import determinism
+from concoord._host.state import inspection
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._models.effort import call_budget
@@ -24,7 +25,7 @@ from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingRet
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._host.classes import Classes
+    from concoord._host.code.classes import Classes
     from concoord._host.waits import Key, Parked, Timer
 
 Step = tuple[int, int, int, str, "Key | None"]

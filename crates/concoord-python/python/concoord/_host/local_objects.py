@@ -12,11 +12,13 @@ from concoord._argument_types import check_type
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
 from concoord._concoord import decode
 from concoord._duration import Duration, with_units
-from concoord._host import determinism, other_objects, pickling
 from concoord._host import waits as _waits
-from concoord._host.callers import Caller
-from concoord._host.classes import Classes, HostedClass
-from concoord._host.copies import copy, detached
+from concoord._host.code.classes import Classes, HostedClass
+from concoord._host.runtime import determinism
+from concoord._host.runtime import functions as other_objects
+from concoord._host.runtime.callers import Caller
+from concoord._host.runtime.copies import copy, detached
+from concoord._host.state import pickling
 from concoord._host.transactions import TransactionHost
 from concoord._in_process import InProcess
 from concoord._interface import CREATE, REMOVE, module_name, needed_by

@@ -8,10 +8,10 @@ import math
 import time
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism
 from concoord._host import version as _version
 from concoord._host import waits as _waits
-from concoord._host.copies import IMMUTABLE
+from concoord._host.runtime import determinism
+from concoord._host.runtime.copies import IMMUTABLE
 from concoord._host.waits import DUE_MAX_MS, WALL_CLOCK, Command, Timer, Waits, call_id
 
 if TYPE_CHECKING:

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING
 
 from concoord._host import version as _version
 from concoord._host import waits as _waits
-from concoord._host.determinism import Apart
 from concoord._host.object_waits import ObjectWaits
-from concoord._host.records import (
+from concoord._host.runtime.determinism import Apart
+from concoord._host.state.records import (
     HEADER,
     LARGE,
     LARGE_BYTES,
@@ -32,14 +32,14 @@ from concoord._host.records import (
     Header,
     Loaded,
 )
-from concoord._host.state import UnsavedError, describe, fork, report
+from concoord._host.state.serializer import UnsavedError, describe, fork, report
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from concoord._concoord import Records
-    from concoord._host.classes import Classes
-    from concoord._host.state import Pipe
+    from concoord._host.code.classes import Classes
+    from concoord._host.state.serializer import Pipe
     from concoord._host.waits import Key
 
 OBJECT_BYTES, BYTES_FACTOR = 1500, 6

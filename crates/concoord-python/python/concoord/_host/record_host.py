@@ -6,19 +6,19 @@ import heapq
 import itertools
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import inspection
 from concoord._host import waits as _waits
 from concoord._host.host import Host
 from concoord._host.object_waits import OWN
 from concoord._host.objects import Objects
-from concoord._host.records import LOCKED, LOST_CALL, OBJECT, Loaded
+from concoord._host.state import inspection
+from concoord._host.state.records import LOCKED, LOST_CALL, OBJECT, Loaded
 from concoord._json.results import plain_outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._concoord import Records
-    from concoord._host.classes import Classes
+    from concoord._host.code.classes import Classes
     from concoord._host.due_objects import DueObjects
     from concoord._host.host import Ended, Step
     from concoord._host.waits import Key, Timer

@@ -10,8 +10,8 @@ import functools
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import waits as _waits
-from concoord._host.classes import REMOVING_HOOK
-from concoord._host.records import Loaded
+from concoord._host.code.classes import REMOVING_HOOK
+from concoord._host.state.records import Loaded
 from concoord._host.timer_host import TimerHost
 from concoord._host.upgrade_host import UpgradeHost
 from concoord._interface import INIT

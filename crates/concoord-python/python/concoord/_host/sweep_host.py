@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 
 from concoord._concoord import Notes
 from concoord._host import waits as _waits
-from concoord._host.classes import LOST_HOOK
+from concoord._host.code.classes import LOST_HOOK
 from concoord._host.record_host import RecordHost
-from concoord._host.records import OBJECT, SESSION, SESSION_KEY
+from concoord._host.state.records import OBJECT, SESSION, SESSION_KEY
 from concoord._host.strikes import Strikes
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
-    from concoord._host.classes import Classes
+    from concoord._host.code.classes import Classes
     from concoord._host.waits import Key
 
 SWEPT_MAX = 500

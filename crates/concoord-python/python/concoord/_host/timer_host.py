@@ -14,16 +14,16 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from concoord._host import determinism
 from concoord._host import waits as _waits
 from concoord._host.due_objects import DueObjects
+from concoord._host.runtime import determinism
 from concoord._host.strikes import Strikes
 from concoord._host.sweep_host import SweepHost, report_dropped
 from concoord._host.waits import WALL_CLOCK
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
-    from concoord._host.classes import Classes
+    from concoord._host.code.classes import Classes
     from concoord._host.waits import Key, Timer
 
 TIMERS_MAX = 500

@@ -6,18 +6,18 @@ import functools
 import pickle
 from typing import TYPE_CHECKING
 
-from concoord._host import determinism
 from concoord._host import waits as _waits
-from concoord._host.export import Export
 from concoord._host.host import removed_error
-from concoord._host.migrating import migrate_all, restoring
+from concoord._host.migration.export import Export
+from concoord._host.migration.procedure import migrate_all, restoring
 from concoord._host.object_waits import OWN
 from concoord._host.record_host import RecordHost
-from concoord._host.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header, Loaded
-from concoord._host.state import fork, open_pipe
+from concoord._host.runtime import determinism
+from concoord._host.state.records import HEADER, OBJECT, SESSION, SESSION_KEY, Header, Loaded
+from concoord._host.state.serializer import fork, open_pipe
 
 if TYPE_CHECKING:
-    from concoord._host.state import Pipe
+    from concoord._host.state.serializer import Pipe
 
 
 class UpgradeHost(RecordHost):

@@ -13,7 +13,7 @@ import copyreg
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._duration import Duration, to_seconds
-from concoord._host import determinism
+from concoord._host.runtime import determinism
 from concoord._host.version import is_old_worker
 from concoord._old_names import keep_old_name
 from concoord.exception import BlockingReturn, UnblockingReturn

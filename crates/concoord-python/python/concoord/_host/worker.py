@@ -14,8 +14,9 @@ from pathlib import Path
 
 from concoord import _duration
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._host import determinism, version
-from concoord._host.version1 import BlockHost
+from concoord._host import version
+from concoord._host.legacy.version1 import BlockHost
+from concoord._host.runtime import determinism
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"

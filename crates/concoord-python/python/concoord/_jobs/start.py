@@ -6,7 +6,7 @@ from typing import Any
 
 from concoord._concoord import encode
 from concoord._duration import Duration, to_seconds
-from concoord._host.other_objects import get, hosted_class
+from concoord._host.runtime.functions import get, hosted_class
 
 JOBS = "concoord.object.jobs.Jobs"
 

@@ -19,10 +19,11 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._compat import Compat
-from concoord._host import signatures, waits
-from concoord._host.classes import LOST_HOOK, lost_hook_replacement
-from concoord._host.load import LoadError, load_class
-from concoord._host.state import SNAPSHOT, ObjectSerializer, describe
+from concoord._host import waits
+from concoord._host.code import signatures
+from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
+from concoord._host.code.load import LoadError, load_class
+from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import EFFECTS, REMEDIES, assignments, faults
 from concoord._tools.program import Program, file_of, is_local

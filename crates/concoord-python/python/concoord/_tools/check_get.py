@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from typing import TYPE_CHECKING
 
-from concoord._host.classes import CANCELLED_HOOK, LOST_HOOK, REMOVING_HOOK
+from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK, REMOVING_HOOK
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio, proxy
 from concoord._compat import Compat
-from concoord._host import signatures
-from concoord._host.classes import GUARDS_HOOK
-from concoord._host.state import RESTORE, SNAPSHOT
+from concoord._host.code import signatures
+from concoord._host.code.classes import GUARDS_HOOK
+from concoord._host.state.serializer import RESTORE, SNAPSHOT
 from concoord._tools.program import FUNCTIONS
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import sys
 
-from concoord._host import class_names
-from concoord._host.load import LoadError, load_module
+from concoord._host.code import class_names
+from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.tasks import Registry
 from concoord._jobs.worker import run_until_signal
 from concoord._tools.terminal import HarmlessFormatter, complain

@@ -12,7 +12,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, TypeVar
 
 from concoord._compat import Compat
-from concoord._host.fingerprint import is_compared
+from concoord._host.code.fingerprint import is_compared
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

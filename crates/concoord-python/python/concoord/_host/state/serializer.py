@@ -12,8 +12,8 @@ import pickle
 import struct
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import pickling
-from concoord._host.load import LoadError
+from concoord._host.code.load import LoadError
+from concoord._host.state import pickling
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -6,9 +6,10 @@ import contextlib
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
-from concoord._host import by_name, determinism
 from concoord._host import waits as _waits
-from concoord._host.migration import MigrationError, check_attributes, check_waits, migrate
+from concoord._host.migration import by_name
+from concoord._host.migration.checks import MigrationError, check_attributes, check_waits, migrate
+from concoord._host.runtime import determinism
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator

@@ -20,12 +20,12 @@ import struct
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import model_state, pickling
 from concoord._host.object_waits import ObjectWaits
+from concoord._host.state import model_state, pickling
 from concoord._host.strikes import Strikes
 
 if TYPE_CHECKING:
-    from concoord._host.classes import HostedClass
+    from concoord._host.code.classes import HostedClass
 
 OBJECT, DUE, SESSION, HEADER = b"o", b"d", b"s", b"h"
 LOCKED, LOST_CALL = b"l", b"c"

@@ -17,7 +17,7 @@ import typing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.fields import is_named_tuple
-from concoord._host.other_objects import without_atomic
+from concoord._host.runtime.functions import without_atomic
 from concoord._interface import callables_of
 from concoord._records import can_encode_subclass
 

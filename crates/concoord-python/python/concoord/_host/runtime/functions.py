@@ -5,15 +5,16 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
-from concoord._host import determinism
 from concoord._host import waits as _waits
+from concoord._host.runtime import determinism
 from concoord._in_process import InProcess
 from concoord._interface import ATOMIC
+from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._host.callers import Caller
+    from concoord._host.runtime.callers import Caller
 
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
@@ -227,3 +228,6 @@ class Reference(InProcess):
 
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
     return _current("concoord.get").call_inner(reference, method, *args, **kwargs)
+
+
+keep_old_name(__name__)

@@ -10,8 +10,8 @@ import math
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import state_tree
 from concoord._host import waits as _waits
+from concoord._host.state import state_tree
 
 if TYPE_CHECKING:
     from concoord._host.waits import Timer, Waits

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import SOURCE_BYTES_MAX
-from concoord._host.fingerprint import Packages, is_standard
-from concoord._host.load import LoadError
+from concoord._host.code.fingerprint import Packages, is_standard
+from concoord._host.code.load import LoadError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

@@ -9,8 +9,8 @@ import sys
 from typing import Any
 
 from concoord._concoord import convert_old_object, decode, encode
-from concoord._host.load import load_class
-from concoord._host.state import RESTORE
+from concoord._host.code.load import load_class
+from concoord._host.state.serializer import RESTORE
 from concoord._host.waits import Key, Waits
 
 MOVED = {

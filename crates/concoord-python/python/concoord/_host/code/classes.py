@@ -8,13 +8,15 @@ import sys
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism, model_state, pickling, signatures
 from concoord._host import waits as _waits
-from concoord._host.determinism import Code
-from concoord._host.fingerprint import fingerprint, imported_since, references
-from concoord._host.importer import Importer
-from concoord._host.load import LoadError, add_current_folder, load_class
-from concoord._host.state import ObjectSerializer, describe
+from concoord._host.code import signatures
+from concoord._host.code.fingerprint import fingerprint, imported_since, references
+from concoord._host.code.importer import Importer
+from concoord._host.code.load import LoadError, add_current_folder, load_class
+from concoord._host.runtime import determinism
+from concoord._host.runtime.determinism import Code
+from concoord._host.state import model_state, pickling
+from concoord._host.state.serializer import ObjectSerializer, describe
 from concoord._interface import (
     COMMAND,
     INIT,

@@ -12,15 +12,15 @@ import copyreg
 import pickle
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import pickling
 from concoord._host import waits as _waits
-from concoord._host.by_name import slots_of
-from concoord._host.determinism import Apart
-from concoord._host.state import RESTORE
+from concoord._host.migration.by_name import slots_of
+from concoord._host.runtime.determinism import Apart
+from concoord._host.state import pickling
+from concoord._host.state.serializer import RESTORE
 
 if TYPE_CHECKING:
-    from concoord._host.classes import HostedClass
-    from concoord._host.records import Loaded
+    from concoord._host.code.classes import HostedClass
+    from concoord._host.state.records import Loaded
 
 CONTAINERS: dict[type, str] = {
     dict: "update",

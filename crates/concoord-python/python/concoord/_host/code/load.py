@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord import _traceback
-from concoord._host.class_names import class_name_error, is_class_name, is_dotted_name
+from concoord._host.code.class_names import class_name_error, is_class_name, is_dotted_name
 
 if TYPE_CHECKING:
     from types import ModuleType

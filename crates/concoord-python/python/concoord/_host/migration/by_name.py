@@ -3,7 +3,7 @@
 Pickle stores named tuples and some dataclasses by position, and enums by value. After an edit of
 such a class, the values would land in other fields. So an upgrade has these steps:
 
-1. The old worker pickles the state together with the names of the fields (`_host/export.py`).
+1. The old worker pickles the state together with the names of the fields (`_host/migration/export.py`).
 2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
 3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
@@ -26,12 +26,12 @@ import inspect
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import pickling
-from concoord._host.determinism import draws
+from concoord._host.code.load import load_class
 from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, is_model
-from concoord._host.load import load_class
-from concoord._host.migration import MIGRATE, MigrationError
-from concoord._host.model_state import FIELDS_SET, FieldsSet
+from concoord._host.migration.checks import MIGRATE, MigrationError
+from concoord._host.runtime.determinism import draws
+from concoord._host.state import pickling
+from concoord._host.state.model_state import FIELDS_SET, FieldsSet
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ import pickle
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
-from concoord._host import pickling
-from concoord._host.by_name import slots_of
-from concoord._host.determinism import unguarded
+from concoord._host.migration.by_name import slots_of
+from concoord._host.runtime.determinism import unguarded
+from concoord._host.state import pickling
 from concoord._models import errors
 
 T = TypeVar("T")

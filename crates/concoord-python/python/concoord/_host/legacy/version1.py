@@ -14,20 +14,22 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import determinism, pickling, version
+from concoord._host import version
 from concoord._host import waits as _waits
-from concoord._host.classes import LOST_HOOK, Classes
-from concoord._host.export import Export
+from concoord._host.code.classes import LOST_HOOK, Classes
 from concoord._host.host import Host
-from concoord._host.migrating import migrate_all, restoring
+from concoord._host.migration.export import Export
+from concoord._host.migration.procedure import migrate_all, restoring
 from concoord._host.object_waits import ObjectWaits
-from concoord._host.state import fork, open_pipe
+from concoord._host.runtime import determinism
+from concoord._host.state import pickling
+from concoord._host.state.serializer import fork, open_pipe
 from concoord._host.transactions import TransactionHost
 
 if TYPE_CHECKING:
     from concoord._concoord import Records
     from concoord._host.host import Ended, Step
-    from concoord._host.state import Pipe
+    from concoord._host.state.serializer import Pipe
     from concoord._host.waits import Key, Timer, Waits
 
 FIRST: Key = ("", "")

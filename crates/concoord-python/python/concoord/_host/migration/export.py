@@ -1,4 +1,4 @@
-"""Pickles a state for a worker with other code. `_host/by_name.py` explains why, and loads it."""
+"""Pickles a state for a worker with other code. `_host/migration/by_name.py` explains why, and loads it."""
 
 from __future__ import annotations
 
@@ -8,8 +8,14 @@ import functools
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import pickling
-from concoord._host.by_name import (
+from concoord._host.fields import (
+    fields_of,
+    is_generated,
+    is_hashed_by_fields,
+    is_model,
+    is_named_tuple,
+)
+from concoord._host.migration.by_name import (
     Format,
     Names,
     load_definition,
@@ -20,13 +26,7 @@ from concoord._host.by_name import (
     load_state,
     load_tuple,
 )
-from concoord._host.fields import (
-    fields_of,
-    is_generated,
-    is_hashed_by_fields,
-    is_model,
-    is_named_tuple,
-)
+from concoord._host.state import pickling
 
 if TYPE_CHECKING:
     from collections.abc import Callable

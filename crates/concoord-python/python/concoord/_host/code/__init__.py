@@ -1,0 +1,1 @@
+"""Imports the hosted classes, and describes them."""

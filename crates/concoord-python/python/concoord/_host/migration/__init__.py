@@ -1,0 +1,1 @@
+"""Moves stored objects to new code."""

@@ -1,0 +1,1 @@
+"""Saves, loads, restores and shows the state of an object."""
